@@ -21,7 +21,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
 from gateway import access_log, pages
-from gateway.handlers import HANDLERS, buckets, cors
+from gateway.handlers import HANDLERS, cors
 from gateway.handlers.access import Access
 from gateway.handlers.call import Call, Trace
 from gateway.handlers.callers import Caller, authenticate
@@ -179,7 +179,7 @@ class Gateway:
         target, headers, auth, operation = asked.target, asked.headers, asked.auth, asked.operation
         trace.mark.principal = auth.access_key
         trace.operation = operation.value
-        check_expected_owner(headers, buckets.OWNER.id)
+        check_expected_owner(headers)
         access = Access(self.engine, request, target, headers, auth, caller, now_ms)
         await access.check_operation(operation)
         call = Call(self.engine, self.settings, request, trace, target, headers, auth, operation, access)
@@ -261,6 +261,9 @@ class _Connection(web.RequestHandler):
 
     async def start(self) -> None:
         self._has_begun = True
+        if self._keepalive_handle is None:  # a busy process came to this so late that the time to wait was over before
+            self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+            self._keepalive_handle = self._loop.call_at(self._next_keepalive_close_time, self._process_keepalive)
         await super().start()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -339,7 +342,7 @@ def make_server(engine: Engine, settings: GatewaySettings) -> _Server:
     """The protocol factory for `loop.create_server`. Call it inside a running loop."""
     return _Server(
         Gateway(engine, settings),
-        access_log=None,  # `gateway.access` says more
+        access_log=None,  # `gateway.access_log` says more
         auto_decompress=False,  # an object may be gzip; its bytes are nobody's business here
         keepalive_timeout=settings.keep_alive_s,
         lingering_time=settings.linger_s,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Protocol, TypeAlias
 
-from objstore.engine.sealing import Sealing, Unseal
+from objstore.engine.sealing import Renew, Sealing, Unseal
 from objstore.engine.types import (
     ALWAYS,
     BucketInfo,
@@ -130,9 +130,11 @@ class Engine(Protocol):
         condition: WriteCondition = ALWAYS,
         source_condition: WriteCondition = ALWAYS,
         token: str = "",
+        renew: Renew = ...,
     ) -> None:
         """Give the object `source` the key `target`, in one moment; `condition` is of what is there. `token`: the same
-        for all repeats of a request. NoSuchKey, PreconditionFailed, NotRenamable (versioned), TooManyRenames."""
+        for all repeats of a request. `renew`: puts what is encrypted under the current key.
+        NoSuchKey, PreconditionFailed, NotRenamable (versioned), TooManyRenames."""
 
     def read(self, info: ObjectInfo, offset: int, length: int, sealing: Sealing | None = None) -> AsyncIterator[Buffer]:
         """Exactly `length` verified bytes, or an exception. An encrypted object needs its `sealing`."""

@@ -9,11 +9,12 @@ simulated event loop has virtual time and runs executor jobs inline.
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeAlias
 
 from objstore.model.errors import ObjstoreError
 from objstore.model.filepart import FilePart
+from objstore.model.ids import NodeId
 from objstore.wire.messages import Reply, Request
 
 if TYPE_CHECKING:  # whoever only asks, without a loop, starts faster without it
@@ -170,6 +171,16 @@ class Transport(Protocol):
     def send(self, address: str, request: Request, payload: Buffer, *, timeout_s: float, told: Told) -> None:
         """As `call`, without a task that waits: `told` gets the answer or the error; once, and not before this returns.
         It must not raise."""
+
+
+class Boards(Protocol):
+    """What the nodes of this machine show in shared memory (`objstore.register.board`)."""
+
+    def living(self) -> Mapping[NodeId, memoryview]:
+        """The boards of nodes that had not ended when this was called; perhaps not of all."""
+
+    def look_for(self, nodes: Iterable[NodeId]) -> None:
+        """Theirs are wanted, if they are here. Does not wait."""
 
 
 class Later(NamedTuple):

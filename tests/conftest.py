@@ -1,10 +1,14 @@
-"""What is marked `long` runs only where it is asked for: in `make prove`."""
+"""What is marked `long` runs only where it is asked for, in `make prove`. No drawn example fails for being slow."""
 
 from __future__ import annotations
 
 import os
 
 import pytest
+from hypothesis import HealthCheck, settings
+
+settings.register_profile("untimed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -97,9 +97,6 @@ class Access:
         if not decision.allowed:
             raise self._denied(need, decision, why)
 
-    async def may(self, need: Need) -> bool:
-        return bool((await self.decide(need))[0].allowed)
-
     async def decide(self, need: Need, tags: Mapping[str, str] | None = None) -> tuple[Decision, str]:
         of_bucket, block = await self._bucket_policy(need)
         caller = self.caller

@@ -8,11 +8,11 @@ import msgspec
 from aiohttp import web
 
 from gateway.handlers.bodies import read_document
-from gateway.handlers.buckets import OWNER
 from gateway.handlers.call import Call
 from gateway.handlers.responses import empty, xml
 from gateway.s3 import acls, answers
 from gateway.s3.errors import S3Error
+from gateway.s3.owners import OWNER
 from objstore.model import bucketconfig
 from objstore.model.bucketconfig import ownership_of
 from objstore.model.errors import Conflict
@@ -48,7 +48,7 @@ async def get_bucket_acl(call: Call) -> web.StreamResponse:
 
 
 async def get_object_acl(call: Call) -> web.StreamResponse:
-    info = await call.access.look_up(call.bucket, call.key, call.target.query.get("versionId"))
+    info = await call.access.look_up(call.bucket, call.key, call.version_id)
     bucket = await call.engine.get_bucket(call.bucket)
     stored = info.headers.get(acls.STORED, "") if ownership_of(bucket.config).has_acls else ""
     return xml(answers.acl(OWNER, acls.read(stored)))
@@ -71,7 +71,7 @@ async def put_bucket_acl(call: Call) -> web.StreamResponse:
 
 
 async def put_object_acl(call: Call) -> web.StreamResponse:
-    version_id = call.target.query.get("versionId")
+    version_id = call.version_id
     text = await _given(call, of_bucket=False)
     bucket = await call.engine.get_bucket(call.bucket)
     has_acls = ownership_of(bucket.config).has_acls

@@ -10,19 +10,16 @@ from gateway.handlers.call import Call
 from gateway.handlers.responses import empty, xml
 from gateway.s3 import acls, answers, listing, locks
 from gateway.s3.access_documents import check_rule
-from gateway.s3.answers import Owner
 from gateway.s3.bodies import parse_create_bucket, parse_versioning
 from gateway.s3.errors import S3Error
 from gateway.s3.operations import EMPTY, NOT_CONFIGURED
+from gateway.s3.owners import OWNER
 from objstore.model import bucketconfig
 from objstore.model.errors import InvalidBucketState
 from objstore.model.identity import BucketAcl, BucketOwnership
-from objstore.model.locking import BucketLock, lock_of
+from objstore.model.locking import BucketLock
 from objstore.model.records import BucketState
 from objstore.model.tagging import BucketTags
-
-# One owner of everything: access keys share all buckets. Some clients insist on an id of 64 hex digits.
-OWNER = Owner(id="0" * 63 + "1", name="objstore")
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:
@@ -44,7 +41,10 @@ async def create_bucket(call: Call) -> web.StreamResponse:
         records.append(BucketLock())
     records += _ownership(call)
     versioning = "Enabled" if locks.enabled_at_creation(call.headers) else ""
-    await call.engine.create_bucket(call.bucket, versioning=versioning, config=bucketconfig.encoded(*records))
+    principal = call.access.caller.principal
+    owner = principal.arn.rpartition(":")[2] if principal is not None else ""
+    config = bucketconfig.encoded(*records)
+    await call.engine.create_bucket(call.bucket, owner=owner, versioning=versioning, config=config)
     return empty(headers={"Location": f"/{call.bucket}"})
 
 
@@ -86,7 +86,7 @@ async def put_versioning(call: Call) -> web.StreamResponse:
     status = parse_versioning(await read_document(call))
 
     def edit(bucket: BucketState) -> BucketState:
-        if status != "Enabled" and lock_of(bucket.config) is not None:
+        if status != "Enabled" and bucketconfig.get(bucket.config, BucketLock) is not None:
             raise InvalidBucketState(
                 "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
             )
@@ -117,4 +117,4 @@ async def _check_exists(call: Call) -> None:
     if call.target.key is None:
         await call.engine.get_bucket(call.bucket)
     else:
-        await call.engine.head_object(call.bucket, call.key, call.target.query.get("versionId"))
+        await call.engine.head_object(call.bucket, call.key, call.version_id)

@@ -54,3 +54,11 @@ class Call(msgspec.Struct):
     def key(self) -> str:
         assert self.target.key is not None, "the router lets no operation on an object pass without its key"
         return self.target.key
+
+    @property
+    def version_id(self) -> str | None:
+        return self.target.query.get("versionId")
+
+    @property
+    def upload_id(self) -> str:
+        return self.target.query.get("uploadId") or ""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import AsyncIterator, Mapping
+from typing import NamedTuple
 
 from aiohttp import web
 
@@ -13,7 +15,7 @@ from gateway.handlers.lifecycle import expiration_headers
 from gateway.handlers.locks import lock_for_write
 from gateway.handlers.objects import version_headers
 from gateway.handlers.responses import Document, answer_in_time, close_iterator
-from gateway.s3 import answers, checksums, tags
+from gateway.s3 import actions, answers, checksums, tags
 from gateway.s3.conditions import check_source, write_condition
 from gateway.s3.errors import S3Error
 from gateway.s3.listing import part_number
@@ -21,10 +23,13 @@ from gateway.s3.metadata import checksum_headers, copied_headers
 from gateway.s3.ranges import Slice, parse_copy_range
 from gateway.s3.router import copy_source
 from objstore.engine.sealing import Sealing
-from objstore.engine.types import ObjectInfo
+from objstore.engine.types import ObjectInfo, WriteCondition
 from objstore.model import limits, notification
-from objstore.model.errors import IsDeleteMarker
+from objstore.model.errors import IsDeleteMarker, Superseded, Unavailable
+from objstore.model.records import Lock
 from objstore.ports import Buffer
+
+ATTEMPTS = 8  # to copy an object to itself while others change it
 
 
 class _Transfer:
@@ -51,12 +56,41 @@ class _Transfer:
         return {checksums.header_name(self._algorithm): value, checksums.TYPE_HEADER: checksums.FULL_OBJECT}
 
 
+class _Copy(NamedTuple):
+    """What is copied, and what becomes of it."""
+
+    info: ObjectInfo
+    headers: dict[str, str]
+    tags: Mapping[str, str]
+    lock: Lock
+    condition: WriteCondition
+    sealing: Sealing | None
+
+
 async def copy_object(call: Call) -> web.StreamResponse:
+    """A copy of an object to itself is one change of it: what others write meanwhile is copied, and not undone."""
+    first = await _prepared(call)
+
+    async def work() -> Document:
+        copy = first
+        for _ in range(ATTEMPTS):
+            try:
+                return await _copied(call, copy)
+            except Superseded:
+                await call.access.check_operation(call.operation)  # the ACL of what is there by now may be another
+                copy = await _prepared(call)
+        raise Unavailable(f"the object {call.key!r} is changed again and again while it is copied to itself; try later")
+
+    return await answer_in_time(call, work())
+
+
+async def _prepared(call: Call) -> _Copy:
     info = await _source(call)
     if info.size > limits.PUT_SIZE_MAX:
         raise S3Error("InvalidRequest", "The source is larger than 5 GiB: copy it in parts with UploadPartCopy.")
     sealing = await sealing_for_write(call)
-    if (info.bucket, info.key) == (call.bucket, call.key) and info.latest and not _changes(call, sealing):
+    to_itself = (info.bucket, info.key) == (call.bucket, call.key) and info.latest
+    if to_itself and not _changes(call, sealing):
         raise S3Error(
             "InvalidRequest",
             "This copy request is illegal because it is trying to copy an object to itself without changing the "
@@ -64,31 +98,36 @@ async def copy_object(call: Call) -> web.StreamResponse:
         )
     headers = copied_headers(call.headers, info.headers) | await acl_for_write(call)
     tagged = tags.of_copy(call.headers, info.tags)
+    if tagged and not tags.are_replaced(call.headers):
+        await _check_tags(call, tagged)
     lock = await lock_for_write(call)
     condition = write_condition(call.headers)
+    if to_itself and copy_source(call.headers["x-amz-copy-source"]).version_id in (None, "null"):  # others never change
+        condition = dataclasses.replace(condition, if_still=info)
     sealing_of_source(call, info)  # refused before a late answer has begun
+    return _Copy(info, headers, tagged, lock, condition, sealing)
+
+
+async def _copied(call: Call, copy: _Copy) -> Document:
+    info, sealing = copy.info, copy.sealing
     algorithm = _named_algorithm(call.headers) or _stored_algorithm(info) or call.settings.default_checksum
-
-    async def work() -> Document:
-        transfer = _Transfer(call, info, Slice(0, info.size, info.size), algorithm)
-        copy = await call.engine.put_object(
-            call.bucket,
-            call.key,
-            transfer.chunks(),
-            info.size,
-            headers,
-            condition=condition,
-            finish=transfer.finish,
-            tags=tagged,
-            lock=lock,
-            sealing=sealing,
-            event=notification.COPY,
-        )
-        body = answers.copy_object(copy.etag, copy.modified_ms, checksum_headers(copy.headers))
-        beside = {**version_headers(copy), **_source_headers(info), **shown(call, sealing)}
-        return Document(body, beside | await expiration_headers(call, copy))
-
-    return await answer_in_time(call, work())
+    transfer = _Transfer(call, info, Slice(0, info.size, info.size), algorithm)
+    made = await call.engine.put_object(
+        call.bucket,
+        call.key,
+        transfer.chunks(),
+        info.size,
+        copy.headers,
+        condition=copy.condition,
+        finish=transfer.finish,
+        tags=copy.tags,
+        lock=copy.lock,
+        sealing=sealing,
+        event=notification.COPY,
+    )
+    body = answers.copy_object(made.etag, made.modified_ms, checksum_headers(made.headers))
+    beside = {**version_headers(made), **_source_headers(info), **shown(call, sealing)}
+    return Document(body, beside | await expiration_headers(call, made))
 
 
 def _changes(call: Call, sealing: Sealing | None) -> bool:
@@ -100,13 +139,12 @@ def _changes(call: Call, sealing: Sealing | None) -> bool:
 
 async def copy_part(call: Call) -> web.StreamResponse:
     number = part_number(call.target.query)
-    upload_id = call.target.query.get("uploadId") or ""
     info = await _source(call)
     range_header = call.headers.get("x-amz-copy-source-range")
     wanted = parse_copy_range(range_header, info.size)
     if wanted.length > limits.PUT_SIZE_MAX:
         raise S3Error("InvalidRequest", "One part has at most 5 GiB: copy a range of the source.")
-    upload = await call.engine.list_parts(call.bucket, call.key, upload_id, limit=1)
+    upload = await call.engine.list_parts(call.bucket, call.key, call.upload_id, limit=1)
     unseal = unseal_for(call)
     unseal(upload.sealed)  # refused before a late answer has begun
     sealing_of_source(call, info)
@@ -117,7 +155,7 @@ async def copy_part(call: Call) -> web.StreamResponse:
         part = await call.engine.put_part(
             call.bucket,
             call.key,
-            upload_id,
+            call.upload_id,
             number,
             transfer.chunks(),
             wanted.length,
@@ -140,6 +178,13 @@ async def _source(call: Call) -> ObjectInfo:
         raise
     check_source(call.headers, "x-amz-copy-source-if-", info.etag, info.modified_ms)
     return info
+
+
+async def _check_tags(call: Call, tagged: Mapping[str, str]) -> None:
+    """Those that come along with a copy need leave as if they were read there and given here. S3Error AccessDenied."""
+    source = copy_source(call.headers["x-amz-copy-source"])
+    await call.access.check(actions.of_object("GetObjectTagging", source.bucket, source.key, source.version_id))
+    await call.access.check(actions.of_object("PutObjectTagging", call.bucket, call.key), tagged)
 
 
 def _source_headers(info: ObjectInfo) -> dict[str, str]:

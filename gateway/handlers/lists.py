@@ -6,12 +6,12 @@ from dataclasses import replace
 
 from aiohttp import web
 
-from gateway.handlers.buckets import OWNER
 from gateway.handlers.call import Call
 from gateway.handlers.encryption import check_upload_key
 from gateway.handlers.lifecycle import abort_headers
 from gateway.handlers.responses import xml
 from gateway.s3 import answers, listing
+from gateway.s3.owners import OWNER
 
 
 async def list_objects(call: Call) -> web.StreamResponse:

@@ -7,12 +7,13 @@ from aiohttp import web
 
 from gateway.handlers.bodies import read_document
 from gateway.handlers.call import Call
+from gateway.handlers.configs import configured
 from gateway.handlers.responses import empty, xml
 from gateway.s3 import locks
 from gateway.s3.errors import S3Error
 from objstore.model import bucketconfig
 from objstore.model.errors import InvalidBucketState
-from objstore.model.locking import lock_of, retained
+from objstore.model.locking import BucketLock, retained
 from objstore.model.records import NO_LOCK, BucketState, Lock, ObjectVersion
 
 
@@ -25,20 +26,14 @@ async def lock_for_write(call: Call) -> Lock:
 
 
 async def _check_lockable(call: Call) -> None:
-    """A bucket once lockable is so for ever: an old answer that says so will do."""
-    for fresh in (False, True):
-        bucket = await call.engine.get_bucket(call.bucket, fresh=fresh)
-        if lock_of(bucket.config) is not None:
-            return
-    raise S3Error("InvalidRequest", locks.NOT_LOCKABLE)
+    """A bucket once lockable is so for ever, but another one may have its name by now."""
+    bucket = await call.engine.get_bucket(call.bucket)
+    if bucketconfig.get(bucket.config, BucketLock) is None:
+        raise S3Error("InvalidRequest", locks.NOT_LOCKABLE)
 
 
 async def get_configuration(call: Call) -> web.StreamResponse:
-    bucket = await call.engine.get_bucket(call.bucket)
-    found = lock_of(bucket.config)
-    if found is None:
-        raise S3Error("ObjectLockConfigurationNotFoundError", extra={"BucketName": call.bucket})
-    return xml(locks.bucket_lock(found))
+    return xml(locks.bucket_lock(await configured(call, BucketLock, "ObjectLockConfigurationNotFoundError")))
 
 
 async def put_configuration(call: Call) -> web.StreamResponse:
@@ -70,7 +65,7 @@ async def put_retention(call: Call) -> web.StreamResponse:
         return msgspec.structs.replace(version, lock=lock)
 
     await _check_lockable(call)
-    await call.engine.amend_object(call.bucket, call.key, call.target.query.get("versionId"), edit)
+    await call.engine.amend_object(call.bucket, call.key, call.version_id, edit)
     return empty()
 
 
@@ -88,11 +83,11 @@ async def put_legal_hold(call: Call) -> web.StreamResponse:
         return msgspec.structs.replace(version, lock=msgspec.structs.replace(version.lock, hold=on, released=not on))
 
     await _check_lockable(call)
-    await call.engine.amend_object(call.bucket, call.key, call.target.query.get("versionId"), edit)
+    await call.engine.amend_object(call.bucket, call.key, call.version_id, edit)
     return empty()
 
 
 async def _lock(call: Call) -> Lock:
     await _check_lockable(call)
-    info = await call.engine.head_object(call.bucket, call.key, call.target.query.get("versionId"))
+    info = await call.engine.head_object(call.bucket, call.key, call.version_id)
     return info.lock

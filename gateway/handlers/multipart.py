@@ -27,10 +27,6 @@ from objstore.model.errors import NoSuchUpload
 from objstore.model.sealed import BY_CLUSTER
 
 
-def _upload_id(call: Call) -> str:
-    return call.target.query.get("uploadId") or ""
-
-
 async def create_upload(call: Call) -> web.StreamResponse:
     checksum = checksums.requested_multipart(call.headers)
     sealing = await sealing_for_write(call)
@@ -60,7 +56,7 @@ async def upload_part(call: Call) -> web.StreamResponse:
     part = await call.engine.put_part(
         call.bucket,
         call.key,
-        _upload_id(call),
+        call.upload_id,
         number,
         upload(call, payload),
         payload.length,
@@ -82,7 +78,7 @@ async def complete_upload(call: Call) -> web.StreamResponse:
         info = await call.engine.complete_upload(
             call.bucket,
             call.key,
-            _upload_id(call),
+            call.upload_id,
             [(part.number, part.etag) for part in chosen],
             condition=condition,
             headers=headers,
@@ -97,7 +93,7 @@ async def complete_upload(call: Call) -> web.StreamResponse:
 
 
 async def abort_upload(call: Call) -> web.StreamResponse:
-    await call.engine.abort_upload(call.bucket, call.key, _upload_id(call))
+    await call.engine.abort_upload(call.bucket, call.key, call.upload_id)
     return empty(204)
 
 
@@ -133,7 +129,7 @@ async def _stored_parts(call: Call) -> tuple[dict[str, str], dict[int, PartInfo]
     stored: dict[int, PartInfo] = {}
     after = 0
     while True:
-        page = await call.engine.list_parts(call.bucket, call.key, _upload_id(call), after=after)
+        page = await call.engine.list_parts(call.bucket, call.key, call.upload_id, after=after)
         check_upload_key(call, page.sealed)
         stored.update((part.number, part) for part in page.parts)
         if not page.truncated:

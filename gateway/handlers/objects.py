@@ -82,7 +82,7 @@ async def get_object(call: Call) -> web.StreamResponse:
         # Else anybody could have a public object shown as a page of this site.
         text = "Request specific response headers cannot be used for anonymous GET requests."
         raise S3Error("InvalidRequest", text)
-    info = await call.access.look_up(call.bucket, call.key, query.get("versionId"))
+    info = await call.access.look_up(call.bucket, call.key, call.version_id)
     sealing = sealing_of(call, info)
     headers = {"ETag": f'"{info.etag}"', "Last-Modified": answers.http_date(info.modified_ms)}
     if info.versioned:
@@ -142,7 +142,7 @@ def _wanted_slice(call: Call, info: ObjectInfo, headers: dict[str, str]) -> Slic
 
 
 async def delete_object(call: Call) -> web.StreamResponse:
-    version_id = call.target.query.get("versionId")
+    version_id = call.version_id
     did = await call.engine.delete_object(
         call.bucket, call.key, version_id, condition=delete_condition(call.headers), bypass=locks.bypasses(call.headers)
     )
@@ -165,9 +165,12 @@ async def delete_objects(call: Call) -> web.StreamResponse:
 
 
 async def _delete_all(call: Call, entries: Sequence[DeleteEntry]) -> list[answers.Deleted | answers.DeleteFailure]:
+    """Versions of one key go one after the other: all are in one register, and many changes of it at once would only be
+    in each other's way."""
     gate = asyncio.Semaphore(call.settings.deletes_at_once)
+    turns = {entry.key: asyncio.Lock() for entry in entries}
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(_delete_one(call, entry, gate)) for entry in entries]
+        tasks = [group.create_task(_delete_one(call, entry, gate, turns[entry.key])) for entry in entries]
     return [task.result() for task in tasks]
 
 
@@ -184,14 +187,14 @@ async def _check_delete(call: Call, entry: DeleteEntry) -> None:
 
 
 async def _delete_one(
-    call: Call, entry: DeleteEntry, gate: asyncio.Semaphore
+    call: Call, entry: DeleteEntry, gate: asyncio.Semaphore, turn: asyncio.Lock
 ) -> answers.Deleted | answers.DeleteFailure:
     try:
         check_key(entry.key)
         check_version_id(entry.version_id)
         await _check_delete(call, entry)
         condition = entry_condition(entry.etag, entry.size, entry.modified)
-        async with gate:
+        async with turn, gate:
             did = await call.engine.delete_object(
                 call.bucket, entry.key, entry.version_id, condition=condition, bypass=locks.bypasses(call.headers)
             )

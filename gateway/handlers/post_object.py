@@ -16,7 +16,6 @@ from aiohttp import web
 from gateway.handlers.access import Access
 from gateway.handlers.acls import acl_for_write
 from gateway.handlers.bodies import received
-from gateway.handlers.buckets import OWNER
 from gateway.handlers.call import Call
 from gateway.handlers.callers import NOBODY, secret_of
 from gateway.handlers.encryption import sealing_for_write, shown
@@ -42,7 +41,6 @@ from objstore.model.limits import MIB
 from objstore.ports import Buffer
 
 HELD_BYTES_MAX = 1 * MIB  # of a file whose length is not known before it has ended
-_TAGS_MAX = 10
 _OF_URLS = ":/?#[]@!$&'()*+,;=%"
 
 
@@ -86,13 +84,13 @@ def _as_put(call: Call, form: _Form, auth: Auth) -> Call:
     fields = form.reader.fields
     headers = post_policy.as_headers(fields, form.reader.file_type)
     if "tagging" in fields:
-        given = tags.parse(fields["tagging"].encode(), _TAGS_MAX)
+        given = tags.parse(fields["tagging"].encode(), tags.OBJECT_TAGS_MAX)
         pairs = (f"{percent_encode(name)}={percent_encode(value)}" for name, value in given.items())
         headers["x-amz-tagging"] = "&".join(pairs)
     if "host" in call.headers:
         headers["host"] = call.headers["host"]
     target = call.target._replace(key=fields["key"], query=Query())
-    check_expected_owner(headers, OWNER.id)
+    check_expected_owner(headers)
     operation = route("PUT", call.bucket, target.key, target.query, headers)
     if operation is not Operation.PUT_OBJECT:
         raise S3Error("InvalidArgument", f"A form can only put an object, not do {operation.value}.")

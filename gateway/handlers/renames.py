@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from aiohttp import web
 
 from gateway.handlers.call import Call
@@ -9,6 +11,7 @@ from gateway.handlers.responses import empty
 from gateway.s3.conditions import check_source, write_condition
 from gateway.s3.errors import S3Error
 from gateway.s3.rename import SOURCE, client_token, rename_source
+from objstore.engine.rekeying import renewed
 from objstore.engine.types import ALWAYS, WriteCondition
 from objstore.model.errors import NoSuchKey
 
@@ -24,6 +27,7 @@ async def rename_object(call: Call) -> web.StreamResponse:
         condition=write_condition(call.headers),
         source_condition=await _source_condition(call, source),
         token=client_token(call.headers),
+        renew=partial(renewed, call.settings.encryption, call.bucket, call.settings.random),
     )
     return empty()
 

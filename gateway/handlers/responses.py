@@ -17,8 +17,8 @@ from aiohttp import HttpVersion11, web
 from aiohttp.abc import AbstractStreamWriter
 
 from gateway.handlers.call import Call, Trace
-from gateway.s3.answers import XML_DECLARATION
 from gateway.s3.errors import S3Error, from_model, render_error
+from gateway.s3.xml import DECLARATION
 from objstore.model.errors import ObjstoreError
 from objstore.ports import Buffer
 
@@ -225,7 +225,7 @@ async def answer_in_time(call: Call, work: Coroutine[Any, Any, Document]) -> web
             return xml(*task.result())
         response = web.StreamResponse(headers={"Content-Type": XML_TYPE})
         await begin(call, response)
-        await response.write(XML_DECLARATION)
+        await response.write(DECLARATION)
         while not task.done():
             await response.write(b" ")
             await asyncio.wait((task,), timeout=call.settings.patience_s)
@@ -241,10 +241,10 @@ async def answer_in_time(call: Call, work: Coroutine[Any, Any, Document]) -> web
 def _late_document(call: Call, task: asyncio.Task[Document]) -> bytes:
     error = task.exception()
     if error is None:
-        return task.result().body.removeprefix(XML_DECLARATION)
+        return task.result().body.removeprefix(DECLARATION)
     if not isinstance(error, Exception):
         raise error
     mapped = as_s3_error(error, call.trace)
     call.trace.error = mapped.code
     document = render_error(mapped, resource=resource(call.request), request_id=call.trace.request_id)
-    return document.removeprefix(XML_DECLARATION)
+    return document.removeprefix(DECLARATION)

@@ -23,7 +23,7 @@ from objstore.model.tagging import BucketTags
 
 async def get_object_tags(call: Call) -> web.StreamResponse:
     try:
-        info = await call.engine.head_object(call.bucket, call.key, call.target.query.get("versionId"))
+        info = await call.engine.head_object(call.bucket, call.key, call.version_id)
     except IsDeleteMarker as marker:
         raise _no_tags(call, marker) from None
     return xml(tags.document(info.tags), version_headers(info))
@@ -31,8 +31,7 @@ async def get_object_tags(call: Call) -> web.StreamResponse:
 
 async def put_object_tags(call: Call) -> web.StreamResponse:
     wanted = tags.parse(await read_document(call), tags.OBJECT_TAGS_MAX)
-    version_id = call.target.query.get("versionId")
-    await call.access.check(of_object("PutObjectTagging", call.bucket, call.key, version_id), wanted)
+    await call.access.check(of_object("PutObjectTagging", call.bucket, call.key, call.version_id), wanted)
     return empty(headers=await _amend(call, wanted, notification.TAGGED))
 
 
@@ -45,9 +44,7 @@ async def _amend(call: Call, wanted: Mapping[str, str], event: str) -> dict[str,
         return msgspec.structs.replace(version, tags=dict(wanted))
 
     try:
-        shown = await call.engine.amend_object(
-            call.bucket, call.key, call.target.query.get("versionId"), edit, event=event
-        )
+        shown = await call.engine.amend_object(call.bucket, call.key, call.version_id, edit, event=event)
     except IsDeleteMarker as marker:
         raise _no_tags(call, marker) from None
     bucket = await call.engine.get_bucket(call.bucket, fresh=False)

@@ -24,18 +24,13 @@ from gateway.s3.listing import (
     VersionsParams,
     encode_token,
 )
+from gateway.s3.owners import Owner
 from gateway.s3.target import percent_encode
-from gateway.s3.xml import DECLARATION, document, element, escape, escape_all, representable
+from gateway.s3.xml import document, element, escape, escape_all, representable
 from objstore.engine.types import BucketInfo, ObjectPage, PartPage, UploadPage, VersionEntry, VersionPage
 
-XML_DECLARATION = DECLARATION
 _STORAGE_CLASS = "<StorageClass>STANDARD</StorageClass>"
 _XSI = "http://www.w3.org/2001/XMLSchema-instance"
-
-
-class Owner(NamedTuple):
-    id: str
-    name: str
 
 
 class Deleted(NamedTuple):
@@ -238,14 +233,11 @@ def create_multipart_upload(bucket: str, key: str, upload_id: str) -> bytes:
     return document("InitiateMultipartUploadResult", content)
 
 
-def complete_multipart_upload(
-    location: str, bucket: str, key: str, etag: str, checksums: Mapping[str, str], *, declaration: bool = True
-) -> bytes:
-    """checksums: x-amz-checksum-* headers of the object. declaration False: it was already sent, before white space."""
+def complete_multipart_upload(location: str, bucket: str, key: str, etag: str, checksums: Mapping[str, str]) -> bytes:
+    """checksums: x-amz-checksum-* headers of the object."""
     content = element("Location", location) + element("Bucket", bucket) + element("Key", key)
     content += element("ETag", f'"{etag}"') + _checksums(checksums)
-    whole = document("CompleteMultipartUploadResult", content)
-    return whole if declaration else whole.removeprefix(DECLARATION)
+    return document("CompleteMultipartUploadResult", content)
 
 
 def post_response(location: str, bucket: str, key: str, etag: str) -> bytes:

@@ -203,10 +203,8 @@ def from_model(error: model.ObjstoreError) -> S3Error:
     return S3Error(code, None if code == "InternalError" else str(error) or None)
 
 
-def render_error(error: S3Error, *, resource: str, request_id: str, host_id: str = "") -> bytes:
+def render_error(error: S3Error, *, resource: str, request_id: str) -> bytes:
     """The XML body. Not for HEAD and 304, which have none."""
     fields = {"Code": error.code, "Message": error.message, **error.extra, "Resource": resource}
     fields["RequestId"] = request_id
-    if host_id:
-        fields["HostId"] = host_id
     return xml.document("Error", "".join(xml.element(name, value) for name, value in fields.items()), namespace=False)

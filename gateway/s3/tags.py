@@ -36,12 +36,17 @@ def _malformed_header(value: str) -> S3Error:
     return S3Error("InvalidArgument", text + "duplicates.", extra=_argument(value))
 
 
+def are_replaced(request: Mapping[str, str]) -> bool:
+    """By a copy, which otherwise takes those of its source."""
+    return request.get("x-amz-tagging-directive", "").upper() == "REPLACE"
+
+
 def of_copy(request: Mapping[str, str], source: Mapping[str, str]) -> dict[str, str]:
     """For CopyObject: those of the source, or with x-amz-tagging-directive: REPLACE those of the request."""
-    directive = request.get("x-amz-tagging-directive", "COPY").upper()
-    if directive == "REPLACE":
+    if are_replaced(request):
         return from_header(request)
-    if directive != "COPY":
+    directive = request.get("x-amz-tagging-directive", "COPY")
+    if directive.upper() != "COPY":
         raise S3Error(
             "InvalidArgument",
             "Unknown tagging directive.",

@@ -160,10 +160,11 @@ class LocalDisk:
         self._lock = -1
         make_folder(self.root)
 
-    def lock(self) -> None:
-        """Claim the folder for this process until `close`; Fatal when another one has it."""
+    def lock(self) -> int:
+        """Claim the folder for this process; Fatal when another one has it. Until it ends, and with it the threads that
+        may still write there when everything else was closed. Returns the descriptor that holds the claim."""
         if self._lock >= 0:
-            return
+            return self._lock
         fd = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -173,11 +174,7 @@ class LocalDisk:
                 f"The data folder {self.root} is in use by another process; stop it, or give this one another folder."
             ) from error
         self._lock = fd
-
-    def close(self) -> None:
-        if self._lock >= 0:
-            fd, self._lock = self._lock, -1
-            os.close(fd)
+        return fd
 
     def open(self, path: str, *, create: bool = False) -> LocalFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)

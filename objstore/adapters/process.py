@@ -1,4 +1,4 @@
-"""What a process asks of its operating system about itself."""
+"""What a process asks of its operating system about itself, and those that it started."""
 
 from __future__ import annotations
 
@@ -36,6 +36,14 @@ def open_more_files() -> None:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(OSError, ValueError):  # not every system means what it says
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+
+
+def starved_s(pid: int) -> float:
+    """For how long the first thread of a process could have run, but others had all cores; 0 if nobody knows."""
+    try:
+        return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) / 1e9
+    except (OSError, ValueError, IndexError):
+        return 0.0
 
 
 def memory_bytes() -> int:

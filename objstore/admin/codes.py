@@ -25,6 +25,7 @@ _ALL = (
     Code("NODE_DOWN", "warning", "a node does not answer, or its lease has ended", "objstore watch"),
     Code("NODE_LATE", "warning", "a node holds its lease, but does not answer in time", "objstore watch"),
     Code("NODE_OUT", "warning", "a node was given up; its data are rebuilt on the others", "objstore node list"),
+    Code("LINK_DOWN", "warning", "a gateway or repairer does not reach a node that is up", "objstore health LINK_DOWN"),
     Code("NODE_FULL", "warning", "a node takes no new data; others stand in for it", "objstore node list"),
     Code("NODE_NEARFULL", "warning", "a node is nearly full", "objstore node list"),
     Code("CLUSTER_FULL", "error", "too few nodes take new data: writes are refused", "objstore node list"),
@@ -58,7 +59,3 @@ _ALL = (
 )
 
 CODES = {code.name: code for code in _ALL}
-
-
-def severity_of(name: str) -> Severity:
-    return CODES[name].severity

@@ -18,7 +18,7 @@ import msgspec
 from objstore.admin.snapshot import Observation, Probe
 from objstore.cluster.port import GATEWAYS, KNOWN, NODES, REPAIRERS, USAGE, USAGE_HEAD_KEY
 from objstore.model.cluster import decode_gateway_lease, decode_map, decode_node_lease
-from objstore.model.errors import DeadlineExceeded, ObjstoreError
+from objstore.model.errors import DeadlineExceeded, ObjstoreError, WireError
 from objstore.model.survey import Survey, decode_survey
 from objstore.model.usage import BucketUse, UsageHead, decode_head, decode_page, foremost
 from objstore.rpc.blocking import BlockingClient
@@ -54,9 +54,10 @@ def observe(
     gateways = tuple(_each(records, GATEWAYS, decode_gateway_lease))
     cluster_id = cluster_map.cluster_id if cluster_map else ""
     clocks: dict[str, int] = {}
+    refusals: dict[str, str] = {}
     checks: dict[str, Callable[[], Probe]] = {}
     for node in nodes:
-        checks[node.address] = partial(_ping, node.address, secret, cluster_id, clocks)
+        checks[node.address] = partial(ping, node.address, secret, cluster_id, clocks, refusals)
     for gateway in gateways:
         checks[gateway.address] = partial(_is_live, gateway.address)
     probes = _all_at_once(checks)
@@ -73,6 +74,7 @@ def observe(
         usage=_usage(records),
         buckets=_buckets(records),
         probes=probes,
+        refusals=dict(refusals),
         clocks=dict(clocks),
         local=local,
         starting=starting or has_begun,
@@ -151,9 +153,9 @@ def _all_at_once(checks: dict[str, Callable[[], Probe]]) -> dict[str, Probe]:
     return dict(found)
 
 
-def _ping(address: str, secret: str, cluster_id: str, clocks: dict[str, int]) -> Probe:
+def ping(address: str, secret: str, cluster_id: str, clocks: dict[str, int], refusals: dict[str, str]) -> Probe:
     """A whole handshake and answer: a stopped process still accepts connections. Its clock, minus ours in the middle of
-    the call, is put into `clocks`: off by half of the call at most."""
+    the call, is put into `clocks`: off by half of the call at most; into `refusals` why not, if it may live."""
     with BlockingClient(address, secret.encode(), cluster_id, timeout_s=PROBE_TIMEOUT_S) as client:
         try:
             client.call(Ping())  # connects
@@ -163,7 +165,12 @@ def _ping(address: str, secret: str, cluster_id: str, clocks: dict[str, int]) ->
                 clocks[address] = pong.wall_ms - (before + _now_ms()) // 2
         except DeadlineExceeded:
             return "silent"
-        except ObjstoreError:
+        except ObjstoreError as error:
+            why = error.__cause__
+            if isinstance(why, WireError):
+                refusals[address] = str(why)
+            elif isinstance(why, OSError) and not isinstance(why, ConnectionError):  # no such name, no way there
+                refusals[address] = str(error)
             return "refused"
     return "answers"
 

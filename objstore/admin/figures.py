@@ -1,6 +1,8 @@
-"""Numbers as people read them: bytes, rates, durations, counts."""
+"""Numbers as people read them: bytes, rates, durations, counts; and tables."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
@@ -46,3 +48,16 @@ def percent(part: float, whole: float) -> str:
     if part <= 0:
         return "0%"
     return f"{min(99, max(1, int(100 * part / whole)))}%"
+
+
+def table(rows: Sequence[Sequence[str]], *, left: int = 99, indent: str = "") -> list[str]:
+    """A line for each row. So many columns stand to the left, those after them to the right."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = []
+    for row in rows:
+        cells = [
+            cell.ljust(width) if place < left else cell.rjust(width)
+            for place, (cell, width) in enumerate(zip(row, widths, strict=True))
+        ]
+        lines.append((indent + "  ".join(cells)).rstrip())
+    return lines

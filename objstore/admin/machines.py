@@ -10,15 +10,21 @@ from objstore.model.cluster import GatewayLease, NodeLease
 
 SKEW_S = 5.0
 SYNC_SLOW_MS = 1000
+SYNC_ODD_MS = 100  # this is slow, too, where it is
+SYNC_ODD_TIMES = 10  # times what the others take
 INDEX_NEARFULL = 0.8
 
 
+def median_ms(clocks: Mapping[str, int]) -> int:
+    """What time it is for the nodes, relative to the clock of whoever asked: that one may be wrong."""
+    return sorted(clocks.values())[len(clocks) // 2] if clocks else 0  # `statistics` is slow to import
+
+
 def skews_s(nodes: Sequence[NodeLease], clocks: Mapping[str, int]) -> dict[str, float]:
-    """By node id, each clock minus the median of all: whoever asks may be the one that is wrong. `clocks`: what each
-    address said, in ms, relative to the clock of whoever asked."""
-    found = {node.id: clocks[node.address] for node in nodes if node.address in clocks}
-    middle = sorted(found.values())[len(found) // 2] if found else 0  # `statistics` is slow to import
-    return {node: (offset - middle) / 1000 for node, offset in found.items()}
+    """By node id, each clock minus the median of all. `clocks`: what each address said, in ms, relative to the clock of
+    whoever asked."""
+    middle = median_ms(clocks)
+    return {node.id: (clocks[node.address] - middle) / 1000 for node in nodes if node.address in clocks}
 
 
 def machine_reasons(
@@ -26,14 +32,20 @@ def machine_reasons(
 ) -> list[Reason]:
     reasons = []
     skews = skews_s(nodes, clocks)
-    if wrong := {node.name: skews[node.id] for node in nodes if abs(skews.get(node.id, 0.0)) > SKEW_S}:
+    ahead = [(node.name, skews.get(node.id, 0.0)) for node in nodes]
+    ahead += [(other.name, other.clock_ms / 1000) for other in others]
+    if wrong := {name: seconds for name, seconds in ahead if abs(seconds) > SKEW_S}:
         shown = ", ".join(f"{name} is {_ahead(seconds)}" for name, seconds in sorted(wrong.items()))
         reasons.append(Reason("CLOCK_SKEW", f"clocks differ: {shown}"))
+    syncs = sorted(node.sync_ms for node in nodes if node.sync_ms)
+    usual_ms = syncs[len(syncs) // 2] if syncs else 0
     for node in sorted(nodes, key=lambda node: node.name):
         where = f"{node.name} (zone {node.zone})"
-        if node.sync_ms > SYNC_SLOW_MS:
-            took = figures.duration(node.sync_ms / 1000)
-            reasons.append(Reason("FSYNC_SLOW", f"{where} takes {took} to make a write durable"))
+        is_odd = node.sync_ms > max(SYNC_ODD_MS, SYNC_ODD_TIMES * usual_ms)
+        if is_odd or node.sync_ms > SYNC_SLOW_MS:
+            text = f"{where} takes {node.sync_ms} ms to make a write durable"
+            text += f", {node.sync_ms // usual_ms} times as long as others" if is_odd else ""
+            reasons.append(Reason("FSYNC_SLOW", text))
         if node.index_size_bytes and node.index_used_bytes > INDEX_NEARFULL * node.index_size_bytes:
             used, size = figures.size(node.index_used_bytes), figures.size(node.index_size_bytes)
             reasons.append(Reason("MAP_NEARFULL", f"{where}: {used} of {size} of its metadata index used"))

@@ -14,7 +14,7 @@ import msgspec
 
 from objstore.admin import figures, storage
 from objstore.admin.codes import CODES
-from objstore.admin.machines import machine_reasons, skews_s
+from objstore.admin.machines import machine_reasons, median_ms, skews_s
 from objstore.admin.status import NodeCondition, NodeStatus, ProcessStatus, Reason, Status, Verdict
 from objstore.model.cluster import ClusterMap, GatewayLease, Node, NodeLease, who_died
 from objstore.model.survey import ObjectCounts, RepairProgress, Survey, as_led, leader_of
@@ -43,6 +43,7 @@ class Observation(msgspec.Struct, frozen=True):
     leader: str = ""  # id of a repairer
     survey: Survey | None = None
     probes: Mapping[str, Probe] = {}
+    refusals: Mapping[str, str] = {}  # by address, of nodes that may well live: why they do not answer us
     clocks: Mapping[str, int] = {}  # by address of a node: its clock minus ours, in ms
     usage: UsageHead | None = None  # what is in all buckets
     buckets: tuple[BucketUse, ...] = ()  # those that metrics are about
@@ -51,12 +52,13 @@ class Observation(msgspec.Struct, frozen=True):
 
 
 def build(seen: Observation) -> Status:
+    seen = _in_one_time(seen)
     nodes = _nodes(seen)
     leases = {lease.id: lease for lease in seen.nodes}
     gateways = _processes(seen.gateways, seen.known_gateways, seen.probes)
     repairers = _processes(seen.repairers, seen.known_repairers, {})
     cluster_map, leader = seen.cluster_map, leader_of(seen.leader, seen.repairers)
-    survey = as_led(seen.survey, seen.leader, seen.repairers) if seen.survey is not None else None
+    survey = seen.survey
     objects = survey.objects if survey else None
     reasons = _reasons(seen, nodes, gateways, repairers)
     is_stale = any(reason.code == "VIEW_STALE" for reason in reasons)
@@ -96,6 +98,21 @@ def build(seen: Observation) -> Status:
     )
 
 
+def _in_one_time(seen: Observation) -> Observation:
+    """All by the clocks of the nodes: that of the repairer, or of whoever asks, may be wrong by hours."""
+    survey = as_led(seen.survey, seen.leader, seen.repairers) if seen.survey is not None else None
+    if survey is not None and survey.ahead_ms:
+        started_ms, until_ms = survey.repair.started_ms, survey.returning.until_ms
+        survey = msgspec.structs.replace(
+            survey,
+            as_of_ms=survey.looked_ms,
+            ahead_ms=0,
+            repair=msgspec.structs.replace(survey.repair, started_ms=started_ms and started_ms - survey.ahead_ms),
+            returning=msgspec.structs.replace(survey.returning, until_ms=until_ms and until_ms - survey.ahead_ms),
+        )
+    return msgspec.structs.replace(seen, at_ms=seen.at_ms + median_ms(seen.clocks), survey=survey)
+
+
 # --- nodes and processes ------------------------------------------------------------------------------------
 
 
@@ -105,11 +122,7 @@ def _nodes(seen: Observation) -> list[NodeStatus]:
     members: tuple[Node, ...] = seen.cluster_map.nodes if seen.cluster_map else ()
     known = {node.id for node in members}
     found = [_node(node, leases.get(node.id), seen) for node in members]
-    found += [
-        _node(Node(lease.id, lease.name, lease.zone, lease.capacity_bytes), lease, seen)
-        for lease in seen.nodes
-        if lease.id not in known
-    ]
+    found += [_node(lease.as_member(), lease, seen) for lease in seen.nodes if lease.id not in known]
     found = [msgspec.structs.replace(node, clock_skew_s=skews.get(node.id)) for node in found]
     return sorted(found, key=lambda node: (_natural(node.name), node.state == "spare", node.id))
 
@@ -188,11 +201,11 @@ def _reasons(
     reasons = _recovery_reasons(seen, cluster_map)
     if not reasons and (waits_for := _unregistered(seen, cluster_map)):
         return [Reason("CLUSTER_FORMING", f"the cluster is starting: {waits_for}")]
-    reasons += _node_reasons(nodes, cluster_map, index_is_lost=bool(reasons))
+    reasons += _node_reasons(nodes, cluster_map, seen.refusals, index_is_lost=bool(reasons))
     reasons += _gateway_reasons(gateways, local=seen.local)
+    reasons += _link_reasons((*seen.gateways, *seen.repairers), nodes)
     if cluster_map.next is not None:
-        synced = sum(cluster_map.is_synced(p) for p in range(cluster_map.partitions))
-        progress = figures.percent(synced, cluster_map.partitions)
+        progress = figures.percent(cluster_map.synced_count, cluster_map.partitions)
         reasons.append(Reason("METADATA_SYNC", f"metadata move to layout {cluster_map.next.epoch}: {progress}"))
     reasons += machine_reasons(seen.nodes, (*seen.gateways, *seen.repairers), seen.clocks)
     reasons += _notify_reasons(seen.survey, seen.at_ms)
@@ -250,7 +263,9 @@ def _recovery_reasons(seen: Observation, cluster_map: ClusterMap) -> list[Reason
     return [Reason("METADATA_LOST", text, "objstore recover")]
 
 
-def _node_reasons(nodes: list[NodeStatus], cluster_map: ClusterMap, *, index_is_lost: bool) -> list[Reason]:
+def _node_reasons(
+    nodes: list[NodeStatus], cluster_map: ClusterMap, refusals: Mapping[str, str], *, index_is_lost: bool
+) -> list[Reason]:
     """`index_is_lost`: it was said already why nothing works, and of which nodes."""
     reasons = []
     spares = {node.name for node in nodes if node.state == "spare"}
@@ -260,6 +275,10 @@ def _node_reasons(nodes: list[NodeStatus], cluster_map: ClusterMap, *, index_is_
             text = f"{where} is back without its metadata index: an empty spare, until the old one is given up"
             if not index_is_lost:
                 reasons.append(Reason("NODE_DOWN", text, "objstore repair now"))
+        elif node.state == "down" and node.address in refusals:
+            reasons.append(
+                Reason("NODE_DOWN", f"{where} does not answer: {refusals[node.address]}", "objstore health NODE_DOWN")
+            )
         elif node.state == "down":
             text = f"{where} does not answer" if node.address else f"{where} has gone silent: its lease has ended"
             reasons.append(Reason("NODE_DOWN", text, f"objstore chaos start {node.name}"))
@@ -298,6 +317,23 @@ def _gateway_reasons(gateways: list[ProcessStatus], *, local: bool) -> list[Reas
         return []
     text = f"{_do_not_answer(down)}: clients can connect to the other gateways only"
     return [Reason("GATEWAY_DOWN", text, start, "warning")]
+
+
+def _link_reasons(processes: tuple[GatewayLease, ...], nodes: list[NodeStatus]) -> list[Reason]:
+    """Of nodes that are up as far as we see. Who misses the same ones stands together."""
+    up = {node.name for node in nodes if node.state == "up"}
+    found: dict[tuple[str, ...], list[GatewayLease]] = {}
+    for process in sorted(processes, key=lambda process: _natural(process.name)):
+        if missed := tuple(sorted(up.intersection(process.unreached), key=_natural)):
+            found.setdefault(missed, []).append(process)
+    return [
+        Reason(
+            "LINK_DOWN",
+            f"{' '.join(one.name for one in ones)} {'does' if len(ones) == 1 else 'do'} not reach {' '.join(missed)}, "
+            f"from here {'it answers' if len(missed) == 1 else 'they answer'}: {ones[0].unreached_why}",
+        )
+        for missed, ones in found.items()
+    ]
 
 
 def _repairer_reasons(seen: Observation, repairers: list[ProcessStatus]) -> list[Reason]:

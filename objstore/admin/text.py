@@ -166,7 +166,4 @@ def _node_table(nodes: list[NodeStatus]) -> list[str]:
         )
         for node in nodes
     ]
-    widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
-    return [
-        "  " + "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows
-    ]
+    return figures.table(rows, indent="  ")

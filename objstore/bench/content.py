@@ -13,7 +13,6 @@ import xxhash
 
 PATTERN_BYTES = 4 << 20
 WRITE_BYTES = 1 << 20  # given to the connection at a time
-_OWN_BYTES = 16
 
 
 class Content:

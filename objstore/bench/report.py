@@ -64,8 +64,7 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
                 f"{milliseconds(one.latency.p50)} during; p99 {milliseconds(one.before.p99)} before, "
                 f"{milliseconds(one.latency.p99)} during: {one.latency.p99 / one.before.p99:.2f} x"
             )
-    elif one.series:
-        rates = sorted(second.ops for second in one.series)
+    elif rates := sorted(second.ops for second in one.series if second.at_s + 1 <= round(one.seconds, 1)):
         found.append(f"seconds: fastest {rates[-1]:,} op/s, median {median(rates):,.0f}, slowest {rates[0]:,}")
     if one.keys:
         found.append(f"{one.keys / one.seconds:,.0f} keys/s")

@@ -30,12 +30,12 @@ from objstore.bench.processes import Workers, matching
 from objstore.bench.rebuild import measure_repair
 from objstore.bench.session import Ended, Happening, Progress, Session
 from objstore.cli.benchcluster import OwnCluster
+from objstore.cli.main import EXIT_INTERRUPTED
 from objstore.cli.progress import is_terminal
 from objstore.config.kinds import parse_size
 from objstore.local.folder import locate
 from objstore.model.errors import InvalidRequest
 
-EXIT_INTERRUPTED = 130
 _USUAL = "put,get,range,head,list,delete"
 _KILL = re.compile(r"([a-z]\d+)@(\d+(?:\.\d+)?)s?")
 

@@ -15,10 +15,10 @@ import msgspec
 from objstore.admin import figures
 from objstore.cli import bucketdata
 from objstore.cli.connect import connected
-from objstore.cli.identity import add_action, date, run_async, show, table
+from objstore.cli.identity import add_action, date, run_async, show
 from objstore.cli.lookup import serving
+from objstore.cli.values import size
 from objstore.cluster.usage import Usage, read_reports, read_usage
-from objstore.config.kinds import parse_size
 from objstore.engine.engine import Engine
 from objstore.engine.types import BucketInfo
 from objstore.model import bucketconfig
@@ -49,17 +49,6 @@ class _Cluster:
             return found.use
         is_newer = self.usage is not None and info.created_ms > self.usage.head.as_of_ms
         return NO_USE if is_newer else None
-
-
-def size(text: str) -> int:
-    """ "10G", "500MiB" -> bytes."""
-    try:
-        found = parse_size(text)
-    except ValueError:
-        found = 0
-    if found <= 0:
-        raise argparse.ArgumentTypeError(f'{text!r} is no size: write one such as "10GiB", "500MB" or "1.5TiB"')
-    return found
 
 
 def number(text: str) -> int:
@@ -222,7 +211,7 @@ async def _list(cluster: _Cluster, arguments: argparse.Namespace) -> int:
     rows = [_row(cluster, info) for info in found]
     if cluster.age_s is None:
         print(f"usage is {_age(cluster)}", file=sys.stderr)
-    lines = table(("BUCKET", "OBJECTS", "VERSIONS", "SIZE", "UPLOADS", "QUOTA"), rows)
+    lines = figures.table([("BUCKET", "OBJECTS", "VERSIONS", "SIZE", "UPLOADS", "QUOTA"), *rows])
     if cluster.age_s is not None:
         lines.append(f"{figures.plural(len(found), 'bucket')}, usage {_age(cluster)}")
     return show(arguments, found, lines, "objstore bucket show NAME")

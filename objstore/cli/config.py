@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
+from objstore.admin import figures
 from objstore.cli.connect import add_cluster_flags, connected
 from objstore.cli.env import which_cluster
 from objstore.cluster.port import GATEWAYS, NODES
@@ -102,9 +103,7 @@ def _show(config: Config, *, as_json: bool) -> int:
     if as_json:
         print(json.dumps({row.key: {"value": row.value, "origin": row.origin} for row in rows}, indent=2))
         return 0
-    keys, values = (max(len(row[column]) for row in rows) for column in (0, 1))
-    for row in rows:
-        print(f"{row.key:<{keys}}  {row.value:<{values}}  {row.origin}")
+    print("\n".join(figures.table(rows)))
     return 0
 
 

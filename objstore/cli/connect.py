@@ -6,7 +6,6 @@ A cluster of `objstore up` is found by its folder (--data), any other by its con
 from __future__ import annotations
 
 import argparse
-import json
 import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -16,6 +15,7 @@ from objstore.cli.coordination import coordinator_of
 from objstore.cli.env import add_data_flag, which_cluster
 from objstore.cluster.port import CLUSTER_KEY, Coordinator
 from objstore.config import Config, load
+from objstore.model.cluster import decode_identity
 from objstore.model.errors import ConfigError, Unavailable
 from objstore.rpc.client import TcpTransport
 
@@ -67,5 +67,5 @@ async def connected(arguments: argparse.Namespace) -> AsyncIterator[Access]:
             raise Unavailable(f"the coordinator cannot be asked: {error}; see: objstore status") from error
         if entry is None:
             raise Unavailable("the coordinator does not say which cluster this is; has a node started?")
-        transport.cluster_id = cluster_id = str(json.loads(entry.value)["id"])
+        transport.cluster_id = cluster_id = decode_identity(entry.value).id
         yield Access(config, cluster_id, coordinator, transport, local=which_cluster(arguments).folder is not None)

@@ -8,7 +8,6 @@ know it by, so they wait for a node. aiohttp is loaded only where the coordinato
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import os
 
@@ -16,6 +15,7 @@ from objstore.cli.whereabouts import etcd_access, place_of
 from objstore.cluster.embedded import RemoteCoordinator
 from objstore.cluster.port import CLUSTER_KEY, Coordinator
 from objstore.config import Config
+from objstore.model.cluster import ClusterIdentity, decode_identity, encode_identity
 from objstore.model.errors import Fatal, Unavailable
 from objstore.ports import Clock, Transport
 
@@ -42,11 +42,11 @@ async def cluster_id_of(coordinator: Coordinator, config: Config, clock: Clock, 
         try:
             entry = await coordinator.get(CLUSTER_KEY)
             if entry is not None:
-                found = str(json.loads(entry.value)["id"])
+                found = decode_identity(entry.value).id
                 return _checked(found, config) if is_etcd else found
             if is_etcd and founding:
-                identity = json.dumps({"id": config.coordinator.cluster_id or founding, "name": config.cluster.name})
-                await coordinator.put(CLUSTER_KEY, identity.encode(), expected=0)
+                identity = ClusterIdentity(config.coordinator.cluster_id or founding, config.cluster.name)
+                await coordinator.put(CLUSTER_KEY, encode_identity(identity), expected=0)
                 continue  # whoever was first
             waiting.say("no node has come yet" if is_etcd else "it does not know its cluster")
         except Unavailable as error:

@@ -17,8 +17,9 @@ from objstore.admin import figures
 from objstore.admin.snapshot import VIEW_FRESH_MS
 from objstore.cli.connect import Access, add_cluster_flags, connected
 from objstore.cli.lookup import object_of, serving
+from objstore.cli.main import EXIT_DEGRADED, EXIT_UNAVAILABLE
 from objstore.cluster.port import DAMAGE
-from objstore.cluster.surveys import read_survey
+from objstore.cluster.surveys import need_survey
 from objstore.engine.calls import ask, in_parallel
 from objstore.engine.peers import Peers
 from objstore.engine.types import ObjectInfo
@@ -29,8 +30,6 @@ from objstore.model.manifest import BlobRef, FragmentId
 from objstore.model.survey import Damage, DamagePage, decode_damage
 from objstore.wire.messages import FragLocate, FragLocated, FragVerify, Ok
 
-EXIT_DEGRADED = 3
-EXIT_UNAVAILABLE = 4
 _WIDTH = 16  # calls at a time
 _VERIFY_TIMEOUT_S = 60.0
 _WHOLE_SHOWN = 3  # segments that are whole, with their places
@@ -100,14 +99,14 @@ async def _read_pages(access: Access) -> list[DamagePage]:
 
 
 async def _list(arguments: argparse.Namespace, access: Access) -> int:
+    survey = await need_survey(access.coordinator)
     pages = await _read_pages(access)
-    survey = await read_survey(access.coordinator)
-    if not pages or survey is None:
-        raise Unavailable("no repairer has looked at the data yet; is one running? see: objstore status")
+    if not pages:
+        raise Unavailable("the list of what is hurt is not there yet; ask again in a moment")
     items = [one for page in pages for one in page.items if arguments.bucket in (None, one.bucket)]
     shown = items[arguments.after : arguments.after + max(0, arguments.limit)]
     total = pages[0].total
-    age_ms = max(0, time.time_ns() // 1_000_000 - survey.as_of_ms)
+    age_ms = max(0, time.time_ns() // 1_000_000 - survey.looked_ms)
     code = EXIT_DEGRADED if total else EXIT_UNAVAILABLE if age_ms > VIEW_FRESH_MS else 0
     if arguments.json:
         found = {"total": total, "listed": len(items), "as_of_ms": survey.as_of_ms, "items": shown}

@@ -92,7 +92,7 @@ def _demo(folder: Path, port: int) -> int:
         files = _fill(client, folder / "files", found)
         with Traffic(client, BUCKET) as traffic:
             _lose_one(cluster, found)
-            _lose_two_more(cluster, client, traffic, folder / "files", files, found)
+            _lose_two_more(cluster, client, folder / "files", files, found)
         traffic.read_all_again()
         cluster.close(force=True)
     _receipt(found, traffic, time.monotonic() - began)
@@ -142,7 +142,7 @@ def _lose_one(cluster: LocalCluster, found: Figures) -> None:
 
 
 def _lose_two_more(
-    cluster: LocalCluster, client: S3Client, traffic: Traffic, root: Path, files: list[tree.TestFile], found: Figures
+    cluster: LocalCluster, client: S3Client, root: Path, files: list[tree.TestFile], found: Figures
 ) -> None:
     _say(f"Killing {' and '.join(TWO_MORE)} at once: {NODES - 3} of {NODES} nodes are left")
     cluster.kill(*TWO_MORE)

@@ -64,11 +64,5 @@ def show(arguments: argparse.Namespace, value: Any, lines: Sequence[str], next_c
     return 0
 
 
-def table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(heads, *rows, strict=True)]
-    return ["  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=True)).rstrip()
-            for row in (heads, *rows)]  # fmt: skip
-
-
 def run_async(work: Any) -> int:
     return int(asyncio.run(work))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from objstore.cli.identity import add_action, date, identities, key_fields, run_async, show, table
+from objstore.admin import figures
+from objstore.cli.identity import add_action, date, identities, key_fields, run_async, show
 from objstore.engine.identities import Identities
 from objstore.model.errors import NotFound
 
@@ -67,5 +68,7 @@ async def _list(store: Identities, arguments: argparse.Namespace) -> int:
     keys = sorted(await store.keys(), key=lambda key: (key.user, key.created_ms))
     found = [key_fields(key) for key in keys]
     rows = [(key.id, key.user, date(key.created_ms), "no" if key.disabled else "yes") for key in keys]
-    lines = table(("ACCESS KEY", "USER", "CREATED", "ENABLED"), rows) if rows else ["no access keys of users"]
+    lines = (
+        figures.table([("ACCESS KEY", "USER", "CREATED", "ENABLED"), *rows]) if rows else ["no access keys of users"]
+    )
     return show(arguments, found, lines, "objstore key create USER")

@@ -13,11 +13,10 @@ import msgspec
 
 from objstore.admin import figures
 from objstore.cli.connect import add_cluster_flags, connected
+from objstore.cli.main import EXIT_DEGRADED
 from objstore.cluster.port import LIFECYCLE_KEY
 from objstore.model.errors import Unavailable
 from objstore.model.lifecycle import Done, LifecycleProgress, decode_progress, encode_progress
-
-EXIT_DEGRADED = 3
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 
 EXIT_ERROR = 1
 EXIT_USAGE = 2
+EXIT_DEGRADED = 3
 EXIT_UNAVAILABLE = 4
 EXIT_TIMED_OUT = 5
 EXIT_REFUSED = 6

@@ -19,11 +19,12 @@ import msgspec
 from objstore.adapters.clock import SystemClock
 from objstore.adapters.randomness import SystemRandom
 from objstore.admin import figures
-from objstore.cli.bucket import size
 from objstore.cli.connect import Access, connected
 from objstore.cli.identity import add_action, date, run_async, show
 from objstore.cli.lookup import serving
+from objstore.cli.main import EXIT_DEGRADED
 from objstore.cli.migrating import origins_of
+from objstore.cli.values import size
 from objstore.engine.engine import Engine
 from objstore.migrate.origins import sealed_secret
 from objstore.migrate.walk import CoordinatorBoard
@@ -33,7 +34,6 @@ from objstore.model.ids import BucketId
 from objstore.model.origin import MigrationProgress, Origin
 from objstore.model.records import BucketState, ListEntry, Space, decode
 
-EXIT_DEGRADED = 3
 FORGET_AT_ONCE = 32
 
 

@@ -16,6 +16,7 @@ from objstore.cli.main import EXIT_REFUSED
 from objstore.cli.nodelist import answering, describe_nodes, list_nodes
 from objstore.cli.plan import run_about_plan, show
 from objstore.cluster import topology
+from objstore.cluster.bootstrap import spares
 from objstore.cluster.topology import Outlook
 from objstore.config.kinds import parse_size
 from objstore.model.cluster import Node
@@ -146,9 +147,7 @@ def _unplaced(seen: Outlook, name: str) -> tuple[NodeId, str]:
 
 
 def _spares(seen: Outlook) -> list[Node]:
-    members = {node.id for node in seen.map.nodes}
-    leases = [lease for lease in seen.leases.values() if lease.id not in members]
-    return [Node(lease.id, lease.name, lease.zone, lease.capacity_bytes) for lease in leases]
+    return [lease.as_member() for lease in spares(seen.map, seen.leases.values())]
 
 
 def _matching(nodes: list[Node] | tuple[Node, ...], name: str) -> list[Node]:

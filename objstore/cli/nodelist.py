@@ -11,9 +11,9 @@ from typing import Literal
 import msgspec
 
 from objstore.admin import figures
-from objstore.cli.planview import table
+from objstore.cluster.bootstrap import spares
 from objstore.cluster.topology import Outlook
-from objstore.model.cluster import Node, NodeLease
+from objstore.model.cluster import NodeLease
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.rpc.client import TcpTransport
@@ -61,9 +61,7 @@ def list_nodes(seen: Outlook, alive: Collection[NodeId]) -> list[NodeRow]:
     layout = seen.map.newest.layout
     slots = Counter(layout.nodes[node] for row in layout.data for node in row)
     total = max(1, slots.total())
-    known = {node.id for node in seen.map.nodes}
-    spares = [lease for lease in seen.leases.values() if lease.id not in known]
-    nodes = [*seen.map.nodes, *(Node(one.id, one.name, one.zone, one.capacity_bytes) for one in spares)]
+    nodes = [*seen.map.nodes, *(lease.as_member() for lease in spares(seen.map, seen.leases.values()))]
     rows = []
     for node in sorted(nodes, key=lambda node: (len(node.name), node.name, node.id)):
         lease = seen.leases.get(node.id)
@@ -121,7 +119,7 @@ def describe_nodes(rows: list[NodeRow]) -> list[str]:
                 figures.count(row.fragments) if row.fragments is not None else "-",
             )
         )
-    lines = table(cells, left=3)
+    lines = figures.table(cells, left=3, indent="  ")
     ratios = [row.weight_bytes / row.capacity_bytes for row in rows if row.weight_bytes and row.capacity_bytes]
     usual = median(ratios) if ratios else 1.0  # weights are relative: all disks may have grown alike
     members = {row.name for row in rows if row.state != "spare"}

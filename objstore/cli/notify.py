@@ -13,12 +13,9 @@ import msgspec
 
 from objstore.admin import figures
 from objstore.cli.connect import add_cluster_flags, connected
-from objstore.cli.identity import table
-from objstore.cluster.surveys import read_survey
-from objstore.model.errors import Unavailable
+from objstore.cli.main import EXIT_DEGRADED
+from objstore.cluster.surveys import need_survey
 from objstore.model.survey import Survey, TargetReport
-
-EXIT_DEGRADED = 3
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -39,9 +36,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 async def _status(arguments: argparse.Namespace) -> int:
     async with connected(arguments) as access:
-        survey = await read_survey(access.coordinator)
-    if survey is None:
-        raise Unavailable("no repairer has looked at the data yet; is one running? see: objstore status")
+        survey = await need_survey(access.coordinator)
     if arguments.json:
         print(msgspec.json.encode({"as_of_ms": survey.as_of_ms, "targets": survey.notify}).decode())
     else:
@@ -75,4 +70,4 @@ def describe(survey: Survey, now_ms: int) -> list[str]:
         for target in survey.notify
     ]
     counted = f"delivered, failed and dropped: by {survey.leader}; what gateways deliver themselves is in their metrics"
-    return [*table(heads, rows), counted]
+    return [*figures.table([heads, *rows]), counted]

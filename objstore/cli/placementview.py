@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from objstore.cli.planview import table
+from objstore.admin import figures
 from objstore.model.cluster import Layout, Node
 from objstore.model.ids import NodeId
 from objstore.placement.layout import moved, quality
@@ -139,7 +139,7 @@ def _bars(found: Simulation) -> list[str]:
                 f"{node.lost:,}" if node.lost else "-",
             )
         )
-    return [*table(rows, left=3), "  █ stays   ▒ comes   · goes"]
+    return [*figures.table(rows, left=3, indent="  "), "  █ stays   ▒ comes   · goes"]
 
 
 def _cells(share: float, scale: float) -> int:
@@ -182,4 +182,4 @@ def _extremes(found: Simulation) -> list[str]:
                 )
             )
             label = ""
-    return table(rows, left=3)
+    return figures.table(rows, left=3, indent="  ")

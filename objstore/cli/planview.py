@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import msgspec
 
 from objstore.admin import figures
@@ -92,8 +90,8 @@ def report(seen: Outlook, judged: Judged | None, rate: Rate | None) -> PlanRepor
 def under_way(seen: Outlook) -> str:
     """Of a layout change that has begun, or of what is still to be moved after it; "" when all is done."""
     if seen.map.next is not None:
-        synced = sum(byte.bit_count() for byte in seen.map.synced)
-        return f"metadata moves to layout {seen.map.next.epoch}: {figures.percent(synced, seen.map.partitions)}"
+        synced = figures.percent(seen.map.synced_count, seen.map.partitions)
+        return f"metadata moves to layout {seen.map.next.epoch}: {synced}"
     if seen.survey is None or seen.survey.epoch != seen.map.newest.epoch:
         return ""
     repair = seen.survey.repair
@@ -167,20 +165,7 @@ def node_table(shown: Preview) -> list[str]:
                 used,
             )
         )
-    return table(rows, left=2)
-
-
-def table(rows: Sequence[tuple[str, ...]], *, left: int) -> list[str]:
-    """The first `left` columns to the left, the others to the right."""
-    widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]
-    lines = []
-    for row in rows:
-        cells = [
-            f"{text:<{width}}" if i < left else f"{text:>{width}}"
-            for i, (text, width) in enumerate(zip(row, widths, strict=True))
-        ]
-        lines.append(("  " + "  ".join(cells)).rstrip())
-    return lines
+    return figures.table(rows, left=2, indent="  ")
 
 
 def _balance(shown: Preview) -> list[str]:

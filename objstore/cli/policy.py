@@ -8,7 +8,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from objstore.cli.identity import add_action, date, identities, run_async, show, table
+from objstore.admin import figures
+from objstore.cli.identity import add_action, date, identities, run_async, show
 from objstore.engine.identities import Identities
 from objstore.model.errors import InvalidRequest
 
@@ -63,7 +64,7 @@ async def _list(store: Identities, arguments: argparse.Namespace) -> int:
     rows = [
         (one["name"], one["modified"], ", ".join(one["users"]) or "-", ", ".join(one["roles"]) or "-") for one in found
     ]
-    lines = table(("POLICY", "MODIFIED", "USERS", "ROLES"), rows)
+    lines = figures.table([("POLICY", "MODIFIED", "USERS", "ROLES"), *rows])
     return show(arguments, found, lines, "objstore policy show NAME")
 
 

@@ -34,7 +34,7 @@ class StartProgress:
             self._seconds[member.role] = time.monotonic() - self._began
         if self._in_place:
             self._draw()
-        elif member.condition != "starting":
+        elif not text.startswith("starting"):
             print(f"  {member.role:<12} {member.name:<4} {text}", file=self._stream, flush=True)
 
     def _draw(self) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import re
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -18,11 +17,12 @@ import msgspec
 from objstore.admin import figures, text
 from objstore.cli.connect import Access, add_cluster_flags, connected
 from objstore.cli.lookup import object_of, serving
-from objstore.cli.main import EXIT_TIMED_OUT
+from objstore.cli.main import EXIT_DEGRADED, EXIT_TIMED_OUT
+from objstore.cli.values import duration
 from objstore.cluster.port import REPAIR_CONTROL_KEY
-from objstore.cluster.surveys import read_leader, read_survey
+from objstore.cluster.surveys import need_survey, read_leader, read_survey
 from objstore.config.kinds import BANDWIDTH
-from objstore.model.errors import InvalidRequest, Unavailable
+from objstore.model.errors import InvalidRequest
 from objstore.model.survey import (
     Budget,
     FailedItem,
@@ -32,9 +32,7 @@ from objstore.model.survey import (
     encode_control,
 )
 
-EXIT_DEGRADED = 3
 _FOLLOWS_S = 6.0  # how long is waited for a repairer to follow an order
-_UNITS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 _FRESH_MS = 5000
 
 Answer = Callable[[argparse.Namespace, Access], Awaitable[int]]
@@ -58,7 +56,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     part.add_argument("object", nargs="?", metavar="BUCKET/KEY", help="this object before all others")
     add_cluster_flags(part)
     part = parts.add_parser("pause", help="stop, for a while or until `resume`; nothing is repaired meanwhile")
-    part.add_argument("duration", nargs="?", metavar="DURATION", help="such as 30m, 2h, 90s; none: until `resume`")
+    part.add_argument(
+        "duration", nargs="?", type=duration, metavar="DURATION", help="such as 30m, 2h, 90s; none: until `resume`"
+    )
     part.add_argument("--rebalance", action="store_true", help="only moves of what is whole; repair goes on")
     add_cluster_flags(part)
     part = parts.add_parser("resume", help="end a pause of repair and of moves")
@@ -93,15 +93,8 @@ async def _main(arguments: argparse.Namespace) -> int:
 # --- what is shown -----------------------------------------------------------------------------------------------
 
 
-async def _survey(access: Access) -> Survey:
-    survey = await read_survey(access.coordinator)
-    if survey is None:
-        raise Unavailable("no repairer has looked at the data yet; is one running? see: objstore status")
-    return survey
-
-
 async def _status(arguments: argparse.Namespace, access: Access) -> int:
-    survey = await _survey(access)
+    survey = await need_survey(access.coordinator)
     repair = survey.repair
     if arguments.json:
         shown = {"leader": survey.leader, "as_of_ms": survey.as_of_ms, "repair": repair, "receipts": survey.receipts}
@@ -116,7 +109,7 @@ def describe(survey: Survey, now_ms: int, leader: str) -> list[str]:
     repair = survey.repair
     lines = [f"{text.kind_title(repair)}  {text.repair_line(repair)}"]
     lines += [f"  {name:<12}{value}" for name, value in text.repair_details(survey)]
-    age_ms = now_ms - survey.as_of_ms
+    age_ms = now_ms - survey.looked_ms
     by = f"by {survey.leader}, {figures.duration(max(0, age_ms) / 1000)} ago"
     if not leader:
         by += "; no repairer is in charge now: objstore status"
@@ -132,7 +125,7 @@ def describe(survey: Survey, now_ms: int, leader: str) -> list[str]:
 
 
 async def _failed(arguments: argparse.Namespace, access: Access) -> int:
-    survey = await _survey(access)
+    survey = await need_survey(access.coordinator)
     if arguments.json:
         print(msgspec.json.encode(survey.failed_items).decode())
     elif not survey.failed_items:
@@ -170,7 +163,7 @@ async def _followed(access: Access, order: RepairControl, said: str) -> int:
     deadline = time.monotonic() + _FOLLOWS_S
     while time.monotonic() < deadline:
         survey = await read_survey(access.coordinator)
-        is_fresh = survey is not None and time.time_ns() // 1_000_000 - survey.as_of_ms < _FRESH_MS
+        is_fresh = survey is not None and time.time_ns() // 1_000_000 - survey.looked_ms < _FRESH_MS
         if survey is not None and is_fresh and survey.repair.orders >= order.orders:
             print(said)
             print(f"  {text.kind_title(survey.repair)}  {text.repair_line(survey.repair)}")
@@ -181,8 +174,8 @@ async def _followed(access: Access, order: RepairControl, said: str) -> int:
 
 
 async def _pause(arguments: argparse.Namespace, access: Access) -> int:
-    seconds = parse_duration(arguments.duration) if arguments.duration else 0
-    until_ms = time.time_ns() // 1_000_000 + 1000 * seconds if seconds else 0
+    seconds = arguments.duration or 0
+    until_ms = time.time_ns() // 1_000_000 + round(1000 * seconds) if seconds else 0
     how_long = f"for {figures.duration(seconds)}" if seconds else "until: objstore repair resume"
     if arguments.rebalance:
         fields = {"rebalance_paused": True, "rebalance_until_ms": until_ms}
@@ -219,7 +212,7 @@ async def _now(arguments: argparse.Namespace, access: Access) -> int:
 
 async def _budget(arguments: argparse.Namespace, access: Access) -> int:
     if arguments.rate is None:
-        repair = (await _survey(access)).repair
+        repair = (await need_survey(access.coordinator)).repair
         print(f"{text.budget(repair.budget)}" + (f"; {repair.throttle}" if repair.throttle else ""))
         return 0
     budget = parse_budget(arguments.rate)
@@ -236,11 +229,3 @@ def parse_budget(given: str) -> Budget | None:
     except ValueError as error:
         raise InvalidRequest(f"{given!r} is not a budget: give {BANDWIDTH.allowed}, or default") from error
     return found
-
-
-def parse_duration(given: str) -> int:
-    """Seconds."""
-    match = re.fullmatch(r"(\d+)\s*([a-z]*)", given.strip().lower())
-    if match is None or match[2] not in _UNITS or not int(match[1]):
-        raise InvalidRequest(f"{given!r} is not a duration; for example 90s, 30m, 2h, 1d")
-    return int(match[1]) * _UNITS[match[2]]

@@ -5,7 +5,8 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from objstore.cli.identity import add_action, date, identities, run_async, show, table
+from objstore.admin import figures
+from objstore.cli.identity import add_action, date, identities, run_async, show
 from objstore.engine.identities import Identities
 from objstore.model.identity import ROLE_ARN, Role
 
@@ -98,4 +99,4 @@ async def _list(store: Identities, arguments: argparse.Namespace) -> int:
     if not roles:
         return show(arguments, found, ["no roles"], "objstore role create NAME --trust USER --policy readonly")
     rows = [(role.name, ", ".join(role.trusted) or "-", ", ".join(role.policies) or "-") for role in roles]
-    return show(arguments, found, table(("ROLE", "TRUSTS", "POLICIES"), rows), "objstore role show NAME")
+    return show(arguments, found, figures.table([("ROLE", "TRUSTS", "POLICIES"), *rows]), "objstore role show NAME")

@@ -10,35 +10,28 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
+from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from objstore import __version__
-from objstore.adapters.clock import SystemClock
-from objstore.adapters.randomness import SystemRandom
 from objstore.cli.advertised import WILDCARDS, out_of_reach, reached_by, with_port_of
-from objstore.cli.coordination import WAITING_RETRY_S, Waiting, cluster_id_of, coordinator_of, wrong_cluster
-from objstore.cli.exporter import Exporter, token_of
-from objstore.cluster.directory import Directory
+from objstore.cli.coordination import cluster_id_of, wrong_cluster
+from objstore.cli.exporter import token_of
+from objstore.cli.joining import Context, Link, announce, follow_map, join, listen, look_out, register, wait_for_map
 from objstore.cluster.follow import follow
 from objstore.cluster.known import forget_in_time
-from objstore.cluster.lease import Heartbeat, refreshed_every
-from objstore.cluster.port import GATEWAYS, KNOWN, NODES, REPAIRERS, SCRUB_CONTROL_KEY, Coordinator
-from objstore.config import Config, missing
-from objstore.config.digests import digests
+from objstore.cluster.lease import refreshed_every
+from objstore.cluster.port import GATEWAYS, NODES, REPAIRERS, SCRUB_CONTROL_KEY
+from objstore.config import missing
 from objstore.deploy.site import coordinator_hosts
-from objstore.model.cluster import GatewayLease, NodeLease, encode_lease
+from objstore.model.cluster import NodeLease, encode_lease
 from objstore.model.errors import ConfigError, Fatal
 from objstore.model.scrubbing import ScrubControl, decode_scrub
-from objstore.ports import Clock, Random, Service
-from objstore.rpc.client import TcpTransport
-from objstore.rpc.server import serve
 from objstore.rpc.sockets import split_address
 
 if TYPE_CHECKING:
@@ -51,39 +44,6 @@ ELECTION_TTL_MIN_S = 2.0
 CHECK_AGAIN_S = 10.0
 NODE_STOP_S = 5.0  # writes and their syncs that are under way when a node is asked to stop
 STATS_S = 2.0  # between two looks at how full a node is
-
-
-@dataclass(frozen=True, slots=True)
-class Context:
-    """One process, as its roles see it."""
-
-    config: Config
-    role: str
-    name: str
-    clock: Clock
-    random: Random
-    fatal: asyncio.Future[Fatal]
-    exporter: Exporter
-    worker: bool = False  # of a gateway that another process speaks for
-    pool: Path | None = None  # where it and the other processes of its gateway put together what they count
-    argv: Sequence[str] = ()
-
-    @classmethod
-    def of_this_process(
-        cls, config: Config, role: str, name: str, *, worker: bool, argv: Sequence[str], pool: Path | None = None
-    ) -> Context:
-        fatal: asyncio.Future[Fatal] = asyncio.get_running_loop().create_future()
-        clock = SystemClock()
-        exporter = Exporter(config, role, clock)
-        return cls(config, role, name, clock, SystemRandom(), fatal, exporter, worker, pool, argv)
-
-    @property
-    def secret(self) -> bytes:
-        return self.config.cluster.secret.encode()
-
-    def fail(self, error: Fatal) -> None:
-        if not self.fatal.done():
-            self.fatal.set_result(error)
 
 
 Role = Callable[[Context], AbstractAsyncContextManager[str]]
@@ -106,25 +66,22 @@ async def coordinator(context: Context) -> AsyncIterator[str]:
         raise missing("coordinator.data", "coordinator")
     disk = LocalDisk(section.data)
     disk.lock()
-    try:
-        refuse_later(disk)
-        tables = (TABLE, sealed.TABLE)
-        opening = partial(open_store, disk, "kv", tables, (TABLE,), substitute=FILE)
-        kv = sealed.SealedKV(await asyncio.get_running_loop().run_in_executor(None, opening), (TABLE,))
-        service = await open_coordinator(
-            kv,
-            context.clock,
-            context.random,
-            name=context.config.cluster.name,
-            disk=disk,
-            cluster_id=section.cluster_id,
-        )
-        service.broken.add_done_callback(lambda broken: context.fail(broken.result()))
-        async with AsyncExitStack() as stack:
-            stack.push_async_callback(service.close)
-            yield await _listen(stack, context, service, section.listen, "")
-    finally:
-        disk.close()
+    refuse_later(disk)
+    tables = (TABLE, sealed.TABLE)
+    opening = partial(open_store, disk, "kv", tables, (TABLE,), substitute=FILE)
+    kv = sealed.SealedKV(await asyncio.get_running_loop().run_in_executor(None, opening), (TABLE,))
+    service = await open_coordinator(
+        kv,
+        context.clock,
+        context.random,
+        name=context.config.cluster.name,
+        disk=disk,
+        cluster_id=section.cluster_id,
+    )
+    service.broken.add_done_callback(lambda broken: context.fail(broken.result()))
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(service.close)
+        yield await listen(stack, context, service, section.listen, "")
 
 
 def _refuse_etcd(context: Context) -> None:
@@ -153,28 +110,27 @@ async def node(context: Context) -> AsyncIterator[str]:
         )
     disk = LocalDisk(section.data)
     disk.lock()
-    try:
-        async with AsyncExitStack() as stack:
-            link = await _join(stack, context, cluster_id=peek(disk), founding=context.random.bytes(16).hex())
-            checking = asyncio.create_task(_check_cluster(context, link), name="check of the cluster")
-            stack.callback(checking.cancel)
-            yield await _run_node(stack, context, link, disk)
-    finally:
-        disk.close()
+    async with AsyncExitStack() as stack:
+        link = await join(stack, context, cluster_id=peek(disk), founding=context.random.bytes(16).hex())
+        checking = asyncio.create_task(_check_cluster(context, link), name="check of the cluster")
+        stack.callback(checking.cancel)
+        yield await _run_node(stack, context, link, disk)
 
 
 async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: LocalDisk) -> str:
+    from objstore.adapters.boards import offered
     from objstore.cli.store import open_store
     from objstore.node.pace import QUICK_S
     from objstore.node.quarantine import DAY_S, Bounds
     from objstore.node.service import COUNTED, INDEX, TABLES, open_node
     from objstore.node.space import Thresholds
+    from objstore.register import board
 
     section = context.config.node
     kv = await asyncio.get_running_loop().run_in_executor(None, open_store, disk, INDEX, TABLES, COUNTED)
     stack.callback(kv.close)
     capacity = section.capacity or disk.space()[1]
-    directory = await _follow(stack, context, link, with_nodes=False)  # for gateways that cannot ask the coordinator
+    directory = await follow_map(stack, context, link, with_nodes=False)  # for gateways that cannot ask the coordinator
     service = await open_node(
         disk,
         kv,
@@ -195,11 +151,13 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
         has_share=directory.gives_share,
     )
     stack.push_async_callback(service.close)
+    if (shared := stack.enter_context(offered(service.id, board.FORMAT, board.WORDS, disk.lock()))) is not None:
+        service.show_changes_on(shared)
     context.exporter.add_node(service)
     service.coordinator_away_ms = lambda: directory.away_ms
     steering = asyncio.create_task(follow(link.coordinator, SCRUB_CONTROL_KEY, partial(_steer_scrub, service)))
     stack.callback(steering.cancel)
-    listening = await _listen(stack, context, service, section.listen, link.cluster_id, NODE_STOP_S)
+    listening = await listen(stack, context, service, section.listen, link.cluster_id, NODE_STOP_S)
     address = with_port_of(section.advertise, listening) if section.advertise else listening
     if warning := out_of_reach(listening, address):
         log.warning("%s", warning)
@@ -225,7 +183,7 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
             )
         )
 
-    await _announce(stack, context, link, NODES + service.id, refreshed_every(STATS_S, context.clock, lease))
+    await announce(stack, context, link, NODES + service.id, refreshed_every(STATS_S, context.clock, lease))
     return address
 
 
@@ -275,6 +233,7 @@ def policy_fault(document: bytes) -> str:
 async def gateway(context: Context) -> AsyncIterator[str]:
     from gateway.app import help_gateway, serve_gateway
     from gateway.settings import GatewaySettings
+    from objstore.adapters.boards import IS_POSSIBLE, LocalBoards
     from objstore.adapters.handover import Line
     from objstore.cli.migrating import read_through
     from objstore.cli.notifying import deliver_from
@@ -283,6 +242,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
     from objstore.engine.engine import Engine
     from objstore.engine.identities import Identities
     from objstore.engine.peers import Peers
+    from objstore.register import board
 
     section = context.config.gateway
     if not section.keys:
@@ -291,14 +251,15 @@ async def gateway(context: Context) -> AsyncIterator[str]:
             "file, or set OBJSTORE_GATEWAY__KEYS=ACCESS:SECRET"
         )
     async with AsyncExitStack() as stack:
-        link = await _join(stack, context)
-        directory = await _follow(stack, context, link)
+        link = await join(stack, context)
+        directory = await follow_map(stack, context, link)
         usage = UsageReader(link.coordinator, context.clock)
         stack.push_async_callback(usage.close)
         count = section.workers or workers_of_this_machine()
         cache_bytes = cache_of_each(section.cache, count)
         peers = Peers(directory, link.transport, context.clock)
-        engine = Engine(peers, context.clock, context.random, usage, cache_bytes)
+        boards = stack.enter_context(closing(LocalBoards(board.FORMAT))) if IS_POSSIBLE else None
+        engine = Engine(peers, context.clock, context.random, usage, cache_bytes, boards)
         stack.push_async_callback(engine.close)
         sender = deliver_from(stack, engine, context.config, context.clock)
         read_through(stack, engine, context.config, context.clock, context.random)
@@ -332,11 +293,11 @@ async def gateway(context: Context) -> AsyncIterator[str]:
 
         stack.push_async_callback(stop)
         workers.start()
-        await _wait_for_map(directory, context)
+        await wait_for_map(directory, context)
         if not context.worker:
             finding = partial(reached_by, section.advertise, running.address, coordinator_hosts(context.config))
             address = await asyncio.get_running_loop().run_in_executor(None, finding)
-            await _register(stack, context, link, GATEWAYS, address)
+            await register(stack, context, link, look_out(stack, context, link, directory), GATEWAYS, address)
         yield running.address
 
 
@@ -367,11 +328,20 @@ async def repairer(context: Context) -> AsyncIterator[str]:
         lifecycle=LifecycleSettings(lifecycle.interval_s, round(1000 * lifecycle.day_s)),
     )
     async with AsyncExitStack() as stack:
-        link = await _join(stack, context)
-        directory = await _follow(stack, context, link)
+        link = await join(stack, context)
+        directory = await follow_map(stack, context, link)
         sender = sender_of(stack, context.config, context.clock)
+        lookout = look_out(stack, context, link, directory)
         working = Repairer(
-            link.coordinator, directory, link.transport, context.clock, context.random, settings, context.name, sender
+            link.coordinator,
+            directory,
+            link.transport,
+            context.clock,
+            context.random,
+            settings,
+            context.name,
+            sender,
+            gives_way=partial(lookout.gives_way, link.coordinator, context.name),
         )
         stack.push_async_callback(working.close)
         working.start()
@@ -382,7 +352,7 @@ async def repairer(context: Context) -> AsyncIterator[str]:
         )
         stack.callback(forgetting.cancel)
         context.exporter.add_cluster(context.config)
-        await _register(stack, context, link, REPAIRERS, "")
+        await register(stack, context, link, lookout, REPAIRERS, "")
         yield ""
 
 
@@ -420,73 +390,3 @@ ROLES: dict[str, Role] = {
     "repairer": repairer,
     "all": everything,
 }
-
-
-# --- what several roles have in common -------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class Link:
-    """The way to the rest of the cluster."""
-
-    cluster_id: str
-    transport: TcpTransport
-    coordinator: Coordinator
-
-
-async def _join(stack: AsyncExitStack, context: Context, *, cluster_id: str = "", founding: str = "") -> Link:
-    """Connect, and learn which cluster this is unless that is known; waits for the coordinator then."""
-    transport = TcpTransport(context.secret, cluster_id)
-    stack.push_async_callback(transport.close)
-    coordinator = coordinator_of(context.config, transport)
-    stack.push_async_callback(coordinator.close)
-    if not cluster_id:
-        cluster_id = await cluster_id_of(coordinator, context.config, context.clock, founding=founding)
-        transport.cluster_id = cluster_id
-    return Link(cluster_id, transport, coordinator)
-
-
-async def _follow(stack: AsyncExitStack, context: Context, link: Link, *, with_nodes: bool = True) -> Directory:
-    directory = Directory(link.coordinator, context.clock, with_nodes=with_nodes)
-    stack.push_async_callback(directory.close)
-    directory.start()
-    context.exporter.add_directory(directory)
-    return directory
-
-
-async def _wait_for_map(directory: Directory, context: Context) -> None:
-    waiting = Waiting("the first cluster map", context.clock)
-    while directory.topology is None:
-        if directory.is_lost:  # it serves when the map is back; whoever waits for this process can go on meanwhile
-            log.error("no request can be answered: %s", directory.missing())
-            return
-        await directory.wait_change(WAITING_RETRY_S)
-        waiting.say(directory.missing())
-
-
-async def _listen(
-    stack: AsyncExitStack, context: Context, service: Service, listen: str, cluster_id: str, stop_s: float = 1.0
-) -> str:
-    """`stop_s`: what requests at work get to end, once this process is asked to."""
-    host, port = split_address(listen)
-    server = await serve(service, host, port, context.secret, cluster_id)
-    stack.push_async_callback(server.close, stop_s)
-    return server.address
-
-
-async def _register(stack: AsyncExitStack, context: Context, link: Link, prefix: str, address: str) -> None:
-    """Under a new random id: such a process has nothing that would outlive it."""
-    id = context.random.bytes(8).hex()
-    settings = digests(context.config, context.role)
-    lease = GatewayLease(id, context.name, address, context.clock.wall_ms(), __version__, os.getpid(), settings)
-    value = encode_lease(lease)
-    await _announce(stack, context, link, prefix + id, lambda: value, KNOWN + prefix + context.name)
-
-
-async def _announce(
-    stack: AsyncExitStack, context: Context, link: Link, key: str, make_value: Callable[[], bytes], record: str = ""
-) -> None:
-    heartbeat = Heartbeat(link.coordinator, key, make_value, context.config.lease_ttl_s, record)
-    stack.push_async_callback(heartbeat.close)
-    heartbeat.start()
-    context.exporter.heartbeat = heartbeat

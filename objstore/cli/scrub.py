@@ -233,10 +233,7 @@ def render(control: ScrubControl, leases: Sequence[NodeLease], now_ms: int) -> s
         ("Node", "State", "Round", "Done", "ETA", "Last complete", "Found ever", "Not rebuilt")
     ]
     rows += [_row(lease, now_ms) for lease in sorted(leases, key=_by_name)]
-    widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
-    lines = [_headline(control, now_ms), ""]
-    lines += ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
-    return "\n".join(lines)
+    return "\n".join([_headline(control, now_ms), "", *figures.table(rows)])
 
 
 def _headline(control: ScrubControl, now_ms: int) -> str:

@@ -20,9 +20,11 @@ from pathlib import Path
 
 from objstore.adapters import systemd
 from objstore.adapters.process import die_with_parent, open_more_files, use_huge_pages
+from objstore.admin import figures
 from objstore.cli import logging_lines
 from objstore.cli.env import CONFIG_VARIABLE
-from objstore.cli.roles import ROLES, Context
+from objstore.cli.joining import Context
+from objstore.cli.roles import ROLES
 from objstore.config import Config, load, missing
 from objstore.model.errors import ConfigError, ObjstoreError
 
@@ -60,15 +62,15 @@ def run(arguments: argparse.Namespace) -> int:
         return 1
     config = read_config(arguments)
     if arguments.check:
-        print_settings(config)
+        print("\n".join(figures.table(config.describe())))
         return 0
     name = arguments.name or (config.node.name if arguments.role == "node" else "") or platform.node()
     logging_lines.set_up(config.log.format, config.log.level, name)
     open_more_files()
     os.umask(0o077)  # what clients store is nobody else's on this machine
-    import uvloop
+    from objstore.adapters.loop import Loop
 
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=Loop) as runner:
         return runner.run(_main(arguments, config, name))
 
 
@@ -94,13 +96,6 @@ def flags_of(arguments: argparse.Namespace) -> dict[str, tuple[str, str]]:
         keys["name"] = "node.name"
     given = {key: (f"--{flag}", getattr(arguments, flag)) for flag, key in keys.items()}
     return {key: (flag, value) for key, (flag, value) in given.items() if value is not None}
-
-
-def print_settings(config: Config) -> None:
-    rows = config.describe()
-    keys, values = (max(len(row[column]) for row in rows) for column in (0, 1))
-    for row in rows:
-        print(f"{row.key:<{keys}}  {row.value:<{values}}  {row.origin}")
 
 
 async def _main(arguments: argparse.Namespace, config: Config, name: str) -> int:

@@ -20,12 +20,15 @@ from types import FrameType
 from objstore.cli.env import export_lines
 from objstore.cli.main import EXIT_ERROR
 from objstore.cli.progress import StartProgress
+from objstore.cluster.port import KNOWN
 from objstore.config.kinds import parse_size
 from objstore.local import commands, members
-from objstore.local.folder import Folder, MemberState, remember
+from objstore.local.folder import Folder, MemberState, State, remember
 from objstore.local.launch import Cluster, Options, launch, settle_shape
 from objstore.model.cluster import ErasureCode
-from objstore.model.errors import Conflict, InvalidRequest
+from objstore.model.errors import Conflict, InvalidRequest, ObjstoreError
+from objstore.rpc.blocking import BlockingClient
+from objstore.wire.messages import CoDelete, CoEntries, CoRange
 
 DEFAULT_DATA = "objstore-data"
 START_TIMEOUT_S = 30.0
@@ -84,6 +87,7 @@ def run(arguments: argparse.Namespace) -> int:
     print(f"starting a cluster in {folder.path}", file=sys.stderr, flush=True)
     cluster = launch(folder, options, kind="up", report=progress, start_timeout_s=START_TIMEOUT_S)
     try:
+        _forget_unwanted(cluster.state)
         _welcome(cluster)
         cluster.supervisor.listen(_complain)
         while True:
@@ -133,6 +137,17 @@ def _complain(member: MemberState, text: str) -> None:
         print(f"{member.name} {text}; start it again with: objstore chaos start {member.name}", file=sys.stderr)
 
 
+def _forget_unwanted(state: State) -> None:
+    """Gateways and repairers of an earlier run that was killed are not missed if this one was asked for fewer."""
+    names = [member.name for member in state.members]
+    with suppress(ObjstoreError), BlockingClient(state.coordinator, state.cluster_secret.encode(), "") as client:
+        known, _ = client.call(CoRange(KNOWN))
+        assert isinstance(known, CoEntries)
+        for key in known.keys:
+            if key.rpartition("/")[2] not in names:
+                client.call(CoDelete(key))
+
+
 def _welcome(cluster: Cluster) -> None:
     state, folder = cluster.state, cluster.folder
     try:
@@ -142,7 +157,8 @@ def _welcome(cluster: Cluster) -> None:
     for note in cluster.notes:
         print(f"note: {note}", file=sys.stderr)
     code = ErasureCode.parse(state.shape.code)
-    print(f"\nobjstore · EC {code} on {state.shape.nodes} nodes · survives the loss of {code.m}")
+    nodes = sum(member.role == "node" for member in state.members)
+    print(f"\nobjstore · EC {code} on {nodes} nodes · survives the loss of {code.m}")
     print(f"  S3    {'  '.join(state.endpoints)}")
     print(f"  data  {folder.path}")
     print("\nPaste into another terminal:")

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from objstore.cli.identity import add_action, date, identities, run_async, show, table, user_fields
+from objstore.admin import figures
+from objstore.cli.identity import add_action, date, identities, run_async, show, user_fields
 from objstore.engine.identities import Identities
 
 
@@ -78,4 +79,6 @@ async def _list(store: Identities, arguments: argparse.Namespace) -> int:
         (one["name"], "yes" if one["enabled"] else "no", ", ".join(one["policies"]) or "-", str(len(one["keys"])))
         for one in found
     ]
-    return show(arguments, found, table(("USER", "ENABLED", "POLICIES", "KEYS"), rows), "objstore user show NAME")
+    return show(
+        arguments, found, figures.table([("USER", "ENABLED", "POLICIES", "KEYS"), *rows]), "objstore user show NAME"
+    )

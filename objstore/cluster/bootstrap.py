@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import pairwise
 
-from objstore.model.cluster import ClusterMap, ErasureCode, Node, NodeLease, View
+from objstore.model.cluster import ClusterMap, ErasureCode, NodeLease, View
 from objstore.model.errors import InvalidRequest
 from objstore.placement.layout import compute_layout
 
@@ -58,7 +58,7 @@ def map_of(
 ) -> ClusterMap:
     """All these nodes, and a layout that owes nothing to an earlier one. InvalidRequest if they cannot hold it."""
     found = sorted(leases, key=lambda lease: lease.id)
-    nodes = tuple(Node(lease.id, lease.name, lease.zone, lease.capacity_bytes) for lease in found)
+    nodes = tuple(lease.as_member() for lease in found)
     layout = compute_layout(nodes, code, partition_bits)
     return ClusterMap(cluster_id, code, partition_bits, codec, nodes, View(FIRST_EPOCH, layout))
 

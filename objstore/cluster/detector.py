@@ -33,8 +33,7 @@ class Status(StrEnum):
 
 class Health(NamedTuple):
     status: Status
-    for_s: float  # how long it has been so, counting only time under observation
-    absent_s: float  # how long it has not been in order; 0.0 while up
+    absent_s: float  # how long it has not been in order, counting only time under observation; 0.0 while up
 
 
 @dataclass(slots=True)
@@ -42,7 +41,6 @@ class _Member:
     """Times are on the detector's own clock, which stands still while nobody looks."""
 
     status: Status
-    since: float
     good_until: float  # the last time it was in order
     steady_from: float | None = None  # start of the present run of leases; None while absent
     started_ms: int = 0  # which process gives the lease
@@ -73,7 +71,7 @@ class FailureDetector:
         known = self._members
         self._members = {}
         for node in members:
-            member = known.get(node) or _Member(Status.OUT if node in out else Status.LATE, self._time, self._time)
+            member = known.get(node) or _Member(Status.OUT if node in out else Status.LATE, self._time)
             self._members[node] = member
             lease = leases.get(node)
             if lease is None:
@@ -86,11 +84,11 @@ class FailureDetector:
         member.steady_from = None
         absent_s = self._time - member.good_until
         if member.status is Status.OUT or absent_s >= self._out_after_s:
-            self._become(member, Status.OUT)
+            member.status = Status.OUT
         elif member.status is Status.DOWN or absent_s >= self._down_after_s:
-            self._become(member, Status.DOWN)
+            member.status = Status.DOWN
         else:
-            self._become(member, Status.LATE)
+            member.status = Status.LATE
 
     def _present(self, member: _Member, started_ms: int) -> None:
         if member.steady_from is None or member.started_ms != started_ms:
@@ -99,14 +97,9 @@ class FailureDetector:
         bad = member.status in (Status.DOWN, Status.OUT)
         if bad and self._time - member.steady_from < self._steady_s:
             return
-        self._become(member, Status.UP)
+        member.status = Status.UP
         member.good_until = self._time
-
-    def _become(self, member: _Member, status: Status) -> None:
-        if member.status is not status:
-            member.status = status
-            member.since = self._time
 
     def _health(self, member: _Member) -> Health:
         absent_s = 0.0 if member.status is Status.UP else self._time - member.good_until
-        return Health(member.status, self._time - member.since, absent_s)
+        return Health(member.status, absent_s)

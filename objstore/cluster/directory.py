@@ -8,7 +8,7 @@ owners who have moved on, and they refuse them (`register/DESIGN.md`).
 
 Invariants:
 
-- the coordinator's absence changes nothing here: the last view stays (P7), `last_contact` tells its age;
+- the coordinator's absence changes nothing here: the last view stays, `last_contact` tells its age;
 - after an absence the coordinator may have lost all leases through no fault of their holders; a node that is
   missing then is kept for `AMNESTY_S`, the time it has to register again;
 - the map never goes back: not to an earlier one (INV-15), not to another cluster;
@@ -25,7 +25,7 @@ from types import MappingProxyType
 import msgspec
 
 from objstore.cluster.port import MAP_KEY, NODES, Coordinator, Entry
-from objstore.model.cluster import ClusterMap, NodeLease, decode_map, decode_node_lease
+from objstore.model.cluster import ClusterMap, NodeLease, decode_map, decode_node_lease, is_at_least
 from objstore.model.errors import Fatal, ObjstoreError, Unavailable
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
@@ -49,6 +49,7 @@ class Directory:
         self._prefixes = (MAP_KEY, NODES) if with_nodes else (MAP_KEY,)
         self._nodes: dict[NodeId, NodeLease] = {}
         self.nodes: Mapping[NodeId, NodeLease] = MappingProxyType(self._nodes)  # that live, as far as known
+        self.full: frozenset[NodeId] = frozenset()  # of these, who takes no new data
         self._amnesty_until = 0.0
         self._forgiven = False  # `nodes` has some without a lease
         self._seen: dict[str, int] = {}  # prefix -> revision of the store at the newest read
@@ -248,6 +249,7 @@ class Directory:
         moved = any(lease.address != self._nodes[node].address for node, lease in found.items() if node in self._nodes)
         self._nodes = found
         self.nodes = MappingProxyType(found)
+        self.full = frozenset(node for node, lease in found.items() if is_at_least(lease.level, "full"))
         if joined_or_left or moved:
             self._announce()
 

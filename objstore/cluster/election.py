@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections.abc import Awaitable, Callable
 
 from objstore.cluster.port import Coordinator
 from objstore.model.errors import ObjstoreError
@@ -25,15 +26,28 @@ MARGIN = 0.1  # of the ttl
 REVOKE_TIMEOUT_S = 1.0
 
 
-class Election:
-    """`id`: what the key holds while this process leads."""
+async def never() -> bool:
+    return False
 
-    def __init__(self, coordinator: Coordinator, clock: Clock, key: str, id: str, ttl_s: float) -> None:
+
+class Election:
+    """`id`: what the key holds while this process leads. `gives_way`: another should lead, who can do more."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        clock: Clock,
+        key: str,
+        id: str,
+        ttl_s: float,
+        gives_way: Callable[[], Awaitable[bool]] = never,
+    ) -> None:
         self._coordinator = coordinator
         self._clock = clock
         self._key = key
         self._id = id
         self._ttl_s = ttl_s
+        self._gives_way = gives_way
         self._lease = 0
         self._leader_until: float | None = None
         self._resigned = asyncio.Event()
@@ -97,6 +111,12 @@ class Election:
 
     async def _hold(self) -> int | None:
         """Prolong or try to win. While another leads: the revision after which to watch for its end."""
+        if await self._gives_way():
+            self._resign("another can do more")
+            lease, self._lease = self._lease, 0
+            if lease:
+                await self._coordinator.revoke(lease)
+            return None
         before = self._clock.monotonic()
         if self._lease and not await self._coordinator.keep_alive(self._lease):
             self._resign("its lease ended")

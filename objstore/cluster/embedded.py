@@ -1,6 +1,6 @@
 """The embedded coordinator: one process, the pure store of `store.py` over a key-value file, spoken to by RPC.
 
-For one machine, tests and trials; with it gone the data path goes on and only topology stands still (P7).
+For one machine, tests and trials; with it gone the data path goes on and only topology stands still.
 Invariants:
 
 - what a reply says about a persistent key was durable before the reply left;
@@ -16,8 +16,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import json
 import logging
+import math
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
@@ -27,6 +27,7 @@ from objstore.cluster.mirror import FILE, KEPT, Kept, Mirror
 from objstore.cluster.port import CLUSTER_KEY, Entry
 from objstore.cluster.store import Change, CoordinatorStore
 from objstore.model import limits
+from objstore.model.cluster import ClusterIdentity, decode_identity, encode_identity
 from objstore.model.errors import Fatal, InsufficientStorage, InvalidRequest, Overloaded, Unavailable, WireError
 from objstore.ports import KV, Buffer, Clock, Disk, Random, Transport, Write
 from objstore.wire import messages as msg
@@ -38,6 +39,7 @@ KEY_BYTES_MAX = 500
 VALUE_BYTES_MAX = 16 * 1024 * 1024
 WATCHES_MAX = 4096
 RETRY_S = 1.0
+STALLED_S = 0.1  # timers are never so late in a process that runs
 RESERVE = 4096  # numbers made durable at a time
 
 _ENTRY, _ENTRY_END = b"k", b"l"  # "k" + key: revision (8 bytes), value
@@ -67,6 +69,7 @@ class CoordinatorService:
         self._watches = 0
         # By then whoever lives has registered again, and somebody leads: nobody may before the longest lease is over.
         self._settled_from = clock.monotonic() + 2 * kept.ttl_max_s
+        self._wakes_at = math.inf  # by the time of the event loop: when the next lease is over
         self._ticker = asyncio.create_task(self._expire_in_time(), name="coordinator leases")
         self.broken: asyncio.Future[Fatal] = asyncio.get_running_loop().create_future()
 
@@ -81,6 +84,7 @@ class CoordinatorService:
 
     async def handle(self, request: msg.Request, payload: bytes | memoryview) -> tuple[msg.Reply, Buffer]:
         now = self._clock.monotonic()
+        self._excuse()
         match request:
             case msg.CoGet(key):
                 await self._expire(now)
@@ -208,6 +212,15 @@ class CoordinatorService:
 
     # --- time ---
 
+    def _excuse(self) -> None:
+        """If this process did not run when a lease was to end, nobody could prolong theirs: all get that time back, and
+        a moment to be heard."""
+        late_s = asyncio.get_running_loop().time() - self._wakes_at
+        if late_s > STALLED_S:
+            log.warning("this coordinator did not run for %.1f s: leases last for so much longer", late_s)
+            self._store.postpone(late_s + STALLED_S)
+            self._wakes_at = math.inf
+
     async def _expire(self, now: float) -> None:
         due = self._store.next_expiry()
         if due is not None and due <= now:
@@ -225,10 +238,13 @@ class CoordinatorService:
             self._granted.clear()
             due = self._store.next_expiry()
             pause = None if due is None else max(0.01, due - self._clock.monotonic())
+            self._wakes_at = math.inf if pause is None else asyncio.get_running_loop().time() + pause
             try:
                 async with asyncio.timeout(pause):
                     await self._granted.wait()
             except TimeoutError:
+                self._excuse()
+                self._wakes_at = math.inf
                 try:
                     await self._expire(self._clock.monotonic())
                 except Unavailable as error:
@@ -273,12 +289,12 @@ async def open_coordinator(
     service = CoordinatorService(kv, clock, store, kept, mirror)
     found = store.get(CLUSTER_KEY)
     if found is None:
-        identity = json.dumps({"id": cluster_id or random.bytes(16).hex(), "name": name}).encode()
+        identity = encode_identity(ClusterIdentity(cluster_id or random.bytes(16).hex(), name))
         await service.handle(msg.CoPut(CLUSTER_KEY, identity, expected=0), b"")
-    elif cluster_id and json.loads(found.value)["id"] != cluster_id:
+    elif cluster_id and (known := decode_identity(found.value).id) != cluster_id:
         await service.close()
         raise Fatal(
-            f"this coordinator holds the cluster {json.loads(found.value)['id']}, but coordinator.cluster_id says "
+            f"this coordinator holds the cluster {known}, but coordinator.cluster_id says "
             f"{cluster_id}: give it an empty folder to take the place of that cluster's coordinator, or leave it away"
         )
     return service

@@ -1,6 +1,6 @@
 """Following one key of the coordinator: what is under it now, and again after each change.
 
-Light: one watch. While the coordinator is away the last value holds (P7).
+Light: one watch. While the coordinator is away the last value holds.
 """
 
 from __future__ import annotations

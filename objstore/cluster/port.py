@@ -1,7 +1,7 @@
 """The coordinator as everybody else sees it: a small revisioned store with leases and bounded watches.
 
-It holds who is alive and the cluster map, and never an object or its metadata: the data path works without it
-(P7). The verbs are the few that an embedded process and etcd both have, with the same meaning:
+It holds who is alive and the cluster map, and never an object or its metadata: the data path works without it.
+The verbs are the few that an embedded process and etcd both have, with the same meaning:
 
 - one revision counter for the whole store; every change of a key takes the next one, and it never falls;
 - a put or delete may be conditional on the key's revision (compare-and-swap);
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-CLUSTER_KEY = "cluster"  # JSON {"id", "name"}: made once, by the coordinator's first start
+CLUSTER_KEY = "cluster"  # model.cluster.ClusterIdentity
 MAP_KEY = "map"  # model.cluster.ClusterMap
 NODES = "nodes/"  # + node id: model.cluster.NodeLease
 GATEWAYS = "gateways/"  # + id: model.cluster.GatewayLease

@@ -117,6 +117,11 @@ class CoordinatorStore:
         found.deadline = now + found.ttl_s
         return True
 
+    def postpone(self, seconds: float) -> None:
+        """All leases end that much later."""
+        for lease in self._leases.values():
+            lease.deadline += seconds
+
     def revoke(self, lease: int) -> bool:
         """Ends the lease and removes its keys; True if there were any."""
         found = self._leases.get(lease)

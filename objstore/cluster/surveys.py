@@ -9,6 +9,7 @@ import msgspec
 from objstore.cluster.known import leases_of
 from objstore.cluster.port import REPAIR_LEADER_KEY, REPAIRERS, SURVEY_KEY, Coordinator
 from objstore.model.cluster import GatewayLease
+from objstore.model.errors import Unavailable
 from objstore.model.survey import Survey, as_led, decode_survey, leader_of
 
 log = logging.getLogger(__name__)
@@ -25,6 +26,14 @@ async def read_survey(coordinator: Coordinator) -> Survey | None:
         log.error("the survey cannot be read: %s", error)
         return None
     return as_led(survey, await _elected(coordinator), await _repairers(coordinator))
+
+
+async def need_survey(coordinator: Coordinator) -> Survey:
+    """As `read_survey`. Unavailable if there is none."""
+    survey = await read_survey(coordinator)
+    if survey is None:
+        raise Unavailable("no repairer has looked at the data yet; is one running? see: objstore status")
+    return survey
 
 
 async def read_leader(coordinator: Coordinator) -> str:

@@ -148,10 +148,10 @@ def open_cell(fragment: FragmentId, stripe: int, sealed: Buffer) -> memoryview:
 class BodyVerifier:
     """Checks the sealed cells of one shard as they arrive, in order, whole cells at a time."""
 
-    def __init__(self, header: EnvelopeHeader, first_stripe: int = 0) -> None:
+    def __init__(self, header: EnvelopeHeader) -> None:
         self._fragment = fragment_of(header)
         self._shape = shape_of(header)
-        self._stripe = first_stripe
+        self._stripe = 0  # the next one
 
     def update(self, cells: Buffer) -> None:
         view = memoryview(cells)
@@ -172,9 +172,9 @@ class BodyVerifier:
             raise Corrupt(f"{_name(self._fragment)} ends after {self._stripe} of {self._shape.stripes} cells")
 
 
-def verify_body(header: EnvelopeHeader, body: Buffer, first_stripe: int = 0) -> None:
-    """Check that `body` is exactly the sealed cells from `first_stripe` to the last. Raises Corrupt."""
-    verifier = BodyVerifier(header, first_stripe)
+def verify_body(header: EnvelopeHeader, body: Buffer) -> None:
+    """Check that `body` is exactly the sealed cells of the shard. Raises Corrupt."""
+    verifier = BodyVerifier(header)
     verifier.update(body)
     verifier.finish()
 

@@ -92,14 +92,6 @@ class SegmentShape:
         return pieces
 
 
-def split_stripe(data: Buffer, shape: SegmentShape, stripe: int) -> list[memoryview]:
-    """The k data cells of a stripe, as views of its bytes; trailing ones may be short or empty."""
-    view = memoryview(data)
-    assert view.nbytes == shape.stripe_length(stripe)
-    c = shape.coding_length(stripe)
-    return [view[j * c : (j + 1) * c] for j in range(shape.k)]
-
-
 def pad(cell: Buffer, length: int) -> Buffer:
     """The cell as it is coded: itself when it is whole, else a copy with zeros behind."""
     short = length - len(cell)

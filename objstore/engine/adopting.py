@@ -2,8 +2,9 @@
 
 INV-21: an object of the origin comes to be here only while nothing is known here of its key: that is decided by the
 change that commits it. A write here or a delete here during the migration wins, whichever is first, because the latter
-leaves its mark (`KeyState.gone`). A copy that commits after the migration was ended, when deletes leave no mark any
-more, is found by the look at the bucket that follows each commit, and taken away again.
+leaves its mark (`KeyState.gone`). After the migration it leaves none. So a copy puts a mark of its own there, looks
+whether the migration is still on, and commits only if its mark is still there: whoever writes or deletes the key takes
+it away, and so does `forget`, after which no copy that was under way can come.
 """
 
 from __future__ import annotations
@@ -14,16 +15,17 @@ from dataclasses import dataclass, field
 import msgspec
 
 from objstore.engine.buckets import Buckets
-from objstore.engine.keystate import born_of, placed, removed, settled_state, written
+from objstore.engine.keystate import born_of, placed, settled_state, written
 from objstore.engine.moving import ObjectKeys
 from objstore.engine.objects import Objects
 from objstore.engine.sealing import Sealing
 from objstore.engine.writing import BlobWriter
+from objstore.model import bucketconfig
 from objstore.model.bucketconfig import migration_of
 from objstore.model.errors import Conflict, NotFound
-from objstore.model.locking import with_default
-from objstore.model.records import NO_LOCK, BucketState, RegisterKey, Space
-from objstore.ports import Buffer, Clock
+from objstore.model.locking import BucketLock, with_default
+from objstore.model.records import NO_LOCK, BucketState, KeyState, RegisterKey, Space
+from objstore.ports import Buffer, Clock, Random
 from objstore.register.change import Outcome
 
 
@@ -48,12 +50,15 @@ class Original:
 
 
 class Adoption:
-    def __init__(self, keys: ObjectKeys, buckets: Buckets, objects: Objects, writer: BlobWriter, clock: Clock) -> None:
+    def __init__(
+        self, keys: ObjectKeys, buckets: Buckets, objects: Objects, writer: BlobWriter, clock: Clock, random: Random
+    ) -> None:
         self._keys = keys
         self._buckets = buckets
         self._objects = objects
         self._writer = writer
         self._clock = clock
+        self._random = random
 
     async def adopt(
         self,
@@ -66,13 +71,16 @@ class Adoption:
         verify: Callable[[bytes], None],
         sealing: Sealing | None = None,
     ) -> None:
-        """AlreadyHere, MigrationOver. `verify` is told the MD5 of the bytes and raises if it is not the right one."""
+        """AlreadyHere, MigrationOver, Conflict (deleted meanwhile). `verify` is told the MD5 of the bytes and raises if
+        it is not the right one."""
         bucket = await self._still(bucket_name, migration)
+        where = RegisterKey(bucket.id, Space.OBJECT, key.encode())
         stored = await self._objects.store(
             bucket, bucket_name, key, body, original.size, original.headers, None, sealing=sealing
         )
         try:
             verify(stored.md5)
+            mark = await self._marked(where, migration)
             latest = await self._still(bucket_name, migration)
             version = self._objects.new_version(
                 original.size,
@@ -82,21 +90,20 @@ class Adoption:
                 mode=latest.versioning,
                 parts=original.parts,
                 tags=dict(original.tags),
-                lock=with_default(NO_LOCK, latest.config, self._clock.wall_ms()),
+                lock=with_default(NO_LOCK, bucketconfig.get(latest.config, BucketLock), self._clock.wall_ms()),
             )
         except BaseException:
             self._writer.discard(stored.blobs)
             raise
-        now_ms, id = version.modified_ms, version.version_id
+        now_ms = version.modified_ms
         version = msgspec.structs.replace(version, modified_ms=original.modified_ms)
         if sealing is not None:
             version = msgspec.structs.replace(version, inline=len(stored.data), sealed=sealing.record)
-        where = RegisterKey(bucket.id, Space.OBJECT, key.encode())
 
         def change(body: bytes) -> Outcome:
-            state = settled_state(body)
-            if state.versions or state.gone == migration:
-                raise AlreadyHere(f"object {key!r} of bucket {bucket_name!r} was written or deleted here")
+            state = _unknown(body, where, migration)
+            if state.gone != mark:
+                raise Conflict(f"object {key!r} was deleted, or its migration ended, while it was copied")
             return written(state, placed(state, version, now_ms), stored.data)
 
         try:
@@ -104,10 +111,7 @@ class Adoption:
         except (NotFound, Conflict):
             self._writer.discard(stored.blobs)
             raise
-        confirmed = await self._buckets.confirm(bucket_name, bucket.id)
-        if migration_of(confirmed.config) != migration:
-            await self._take_back(where, id)
-            raise MigrationOver(f"the migration of bucket {bucket_name!r} was ended")
+        await self._buckets.confirm(bucket_name, bucket.id)
 
     async def _still(self, bucket_name: str, migration: bytes) -> BucketState:
         bucket = await self._buckets.get(bucket_name, fresh=True)
@@ -115,18 +119,20 @@ class Adoption:
             raise MigrationOver(f"the migration of bucket {bucket_name!r} was ended")
         return bucket
 
-    async def _take_back(self, where: RegisterKey, id: bytes) -> None:
-        now_ms = self._clock.wall_ms()
+    async def _marked(self, where: RegisterKey, migration: bytes) -> bytes:
+        """The mark that is there until somebody writes or deletes the key. AlreadyHere."""
+        mark = self._random.bytes(16)
 
         def change(body: bytes) -> Outcome:
-            state = settled_state(body)
-            copied = next((one for one in state.versions if one.version_id == id), None)
-            return written(state, removed(state, copied, now_ms)) if copied is not None else Outcome()
+            state = _unknown(body, where, migration)
+            if state.gone:  # of another copy, or of a delete during an earlier migration
+                return Outcome(state.gone)
+            return written(state, msgspec.structs.replace(state, gone=mark), result=mark)
 
-        await self._keys.change(where, change)
+        return await self._keys.change(where, change)
 
     async def forget(self, bucket_name: str, key: str, migration: bytes) -> None:
-        """That the key was deleted during a migration, which is over."""
+        """What a migration that is over has left there: `migration`, or the mark of a copy."""
         bucket = await self._buckets.get(bucket_name, fresh=True)
         if migration_of(bucket.config) == migration:
             raise Conflict(f"the migration of bucket {bucket_name!r} is on")
@@ -138,3 +144,11 @@ class Adoption:
             return written(state, msgspec.structs.replace(state, gone=b""))
 
         await self._keys.change(RegisterKey(bucket.id, Space.OBJECT, key.encode()), change)
+
+
+def _unknown(body: bytes, where: RegisterKey, migration: bytes) -> KeyState:
+    """AlreadyHere."""
+    state = settled_state(body)
+    if state.versions or state.gone == migration:
+        raise AlreadyHere(f"object {where.name.decode()!r} was written or deleted here")
+    return state

@@ -5,6 +5,8 @@ looks whether it is empty, then removes it if the mark is still there. A writer 
 the bucket: no mark, then the deleter's look comes after the commit and finds the object; a mark, then the
 writer takes it away (its object proves the bucket not empty) and the deleter gives up; gone or another id,
 then the write is refused. No clock takes part. The writer's reads are shared by all writes that wait.
+A rename looks in the same way before the old key lets go of the object (objstore/engine/moving.py): the deleter's look
+is not one moment, and could come to the new key too early and to the old one too late.
 
 Uploads die with their bucket, and a refused write leaves its object behind. The change that removes the bucket puts
 its id on the name's list of ended ones: that is the proof by which garbage collection takes all of it away
@@ -25,12 +27,11 @@ from objstore.engine.types import BucketInfo
 from objstore.model.errors import BucketAlreadyExists, BucketNotEmpty, NoSuchBucket
 from objstore.model.ids import SYSTEM_BUCKET, BucketId, uuid7
 from objstore.model.limits import BUCKET_SHARDS
-from objstore.model.records import BucketState, ListEntry, RegisterKey, Space, decode, encode
+from objstore.model.records import BucketState, ListEntry, RegisterKey, Space, Value, decode, encode
 from objstore.ports import Clock, Random
 from objstore.register.change import Outcome, body_of
 
-ENABLED, SUSPENDED = "Enabled", "Suspended"
-
+ENABLED = "Enabled"  # of a bucket whose versions are kept
 CACHE_S = 2.0  # how long a bucket is taken from memory; commits are checked against the register all the same
 
 
@@ -63,7 +64,7 @@ class Buckets:
                 raise BucketAlreadyExists(f"bucket {name!r} exists already")
             return _written(msgspec.structs.replace(new, ended=ended_in(body)))
 
-        await self._registers.change(_key(name), change)
+        await self._registers.change(bucket_key(name), change)
         self._remember(name, new)
         return bucket_info(name, new)
 
@@ -78,7 +79,7 @@ class Buckets:
             assert (after.id, after.created_ms, after.shards) == (state.id, state.created_ms, state.shards)
             return _written(after) if after != state else Outcome()
 
-        await self._registers.change(_key(name), change)
+        await self._registers.change(bucket_key(name), change)
         return bucket_info(name, await self.get(name, fresh=True))
 
     async def get(self, name: str, *, fresh: bool = False) -> BucketState:
@@ -97,6 +98,10 @@ class Buckets:
 
     def ask(self, name: str) -> asyncio.Future[BucketState | None]:
         """For the bucket as it is at some moment from now on; one read for all who wait. See `told` and `leave`."""
+        if (value := self._registers.peek(bucket_key(name))) is not None:
+            answer: asyncio.Future[BucketState | None] = asyncio.get_running_loop().create_future()
+            answer.set_result(self._learn(name, value))
+            return answer
         shared = self._confirmations.get(name)
         if shared is None:
             shared = _Shared(lambda: self._read(name), lambda: self._confirmations.pop(name))
@@ -128,14 +133,7 @@ class Buckets:
 
     async def _keep(self, name: str, bucket: BucketId) -> BucketState | None:
         """Take a deleter's mark away."""
-
-        def change(body: bytes) -> Outcome:
-            state = living(body)
-            if state is None or state.id != bucket or not state.deleting:
-                return Outcome()
-            return _written(msgspec.structs.replace(state, deleting=b""))
-
-        await self._registers.change(_key(name), change)
+        await self._registers.change(bucket_key(name), lambda body: unmarked(body, bucket))
         return await self._read(name)
 
     async def delete(self, name: str) -> None:
@@ -148,7 +146,7 @@ class Buckets:
                 raise NoSuchBucket(f"bucket {name!r} does not exist")
             return _written(msgspec.structs.replace(state, deleting=token), state.id)
 
-        bucket = BucketId(await self._registers.change(_key(name), mark))
+        bucket = BucketId(await self._registers.change(bucket_key(name), mark))
         if await self._holds_something(bucket):
             await self._keep(name, bucket)
             raise BucketNotEmpty(f"bucket {name!r} is not empty; delete its objects first")
@@ -162,7 +160,7 @@ class Buckets:
             return Outcome(b"", encode(nobody((*state.ended, bucket))))
 
         self._cache.pop(name, None)
-        await self._registers.change(_key(name), remove)
+        await self._registers.change(bucket_key(name), remove)
 
     async def _holds_something(self, bucket: BucketId) -> bool:
         scan = self._registers.scan(bucket, Space.OBJECT, expect=1)
@@ -179,7 +177,9 @@ class Buckets:
         return [bucket_info(name, state) for name, state in zip(names, states, strict=True) if state is not None]
 
     async def _read(self, name: str) -> BucketState | None:
-        value = await self._registers.read(_key(name))
+        return self._learn(name, await self._registers.read(bucket_key(name)))
+
+    def _learn(self, name: str, value: Value) -> BucketState | None:
         known = self._cache.get(name)
         if known is not None and known.raw == value.state:
             known.until = self._clock.monotonic() + CACHE_S
@@ -220,6 +220,14 @@ def nobody(ended: tuple[BucketId, ...]) -> BucketState:
     return BucketState(BucketId(b""), 0, 0, b"", ended)
 
 
+def unmarked(body: bytes, bucket: BucketId) -> Outcome:
+    """Without the mark of a deleter, if that bucket has one."""
+    state = living(body)
+    if state is None or state.id != bucket or not state.deleting:
+        return Outcome()
+    return _written(msgspec.structs.replace(state, deleting=b""))
+
+
 def without_ended(body: bytes, bucket: BucketId) -> Outcome:
     """Nothing is left of that bucket: forget that it was."""
     if bucket not in ended_in(body):
@@ -235,7 +243,7 @@ def _written(state: BucketState, result: bytes = b"") -> Outcome:
     return Outcome(result, encode(state), encode(ListEntry(0, "", state.created_ms)))
 
 
-def _key(name: str) -> RegisterKey:
+def bucket_key(name: str) -> RegisterKey:
     return RegisterKey(SYSTEM_BUCKET, Space.BUCKET, name.encode())
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from objstore.engine.types import WriteCondition
-from objstore.model.errors import NoSuchKey, PreconditionFailed
+from objstore.model.errors import NoSuchKey, PreconditionFailed, Superseded
 from objstore.model.records import ObjectVersion
 
 
@@ -13,6 +13,11 @@ def check(condition: WriteCondition, current: ObjectVersion | None) -> None:
     As S3: If-Match on a missing key is NoSuchKey, every other refusal PreconditionFailed. Size and time of a missing
     object hold: there is nothing that they could protect.
     """
+    seen = condition.if_still
+    if seen is not None and (
+        current is None or (current.version_id, current.headers, current.tags) != (seen.id, seen.headers, seen.tags)
+    ):
+        raise Superseded("the object was changed or deleted while this request ran")
     if condition.if_match is not None:
         if current is None:
             raise NoSuchKey("If-Match was given, but there is no object under this key")

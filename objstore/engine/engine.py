@@ -26,7 +26,7 @@ from objstore.engine.registers import Registers
 from objstore.engine.renaming import Renames
 from objstore.engine.writing import BlobWriter
 from objstore.model.records import RegisterKey
-from objstore.ports import Clock, Random
+from objstore.ports import Boards, Clock, Random
 
 
 class Operations:
@@ -75,7 +75,7 @@ class Operations:
         # what a rename adds under one name it takes away under the other: nothing is counted
         unmetered = ObjectKeys(registers, registers, clock)
         self.rename_object = Renames(registers, unmetered, self._buckets, objects, clock, random).rename
-        adoption = Adoption(keys, self._buckets, objects, writer, clock)
+        adoption = Adoption(keys, self._buckets, objects, writer, clock, random)
         self.adopt_object = adoption.adopt
         self.forget_deleted = adoption.forget
 
@@ -92,7 +92,13 @@ class Engine(Operations):
     """Over the nodes of a cluster."""
 
     def __init__(
-        self, peers: Peers, clock: Clock, random: Random, usage: UsageSource | None = None, cache_bytes: int = 0
+        self,
+        peers: Peers,
+        clock: Clock,
+        random: Random,
+        usage: UsageSource | None = None,
+        cache_bytes: int = 0,
+        boards: Boards | None = None,
     ) -> None:
         """`cache_bytes`: so much of the data that was read lately is kept in memory, and a quarter as much of lists."""
         self.peers = peers
@@ -100,7 +106,7 @@ class Engine(Operations):
         self.sources = self._reader.sources
         self._writer = BlobWriter(peers)
         listed_bytes = max(BYTES_MAX, cache_bytes // 4)
-        registers = Registers(peers, clock, random, copying=True, listed_bytes=listed_bytes)
+        registers = Registers(peers, clock, random, copying=True, boards=boards, listed_bytes=listed_bytes)
         super().__init__(registers, self._writer, self._reader, clock, random, usage)
         self._reachability = Reachability(peers, clock)
         self.reach = self._reachability.check

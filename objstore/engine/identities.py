@@ -16,6 +16,7 @@ from typing import TypeVar
 import msgspec
 
 from objstore.codec import secrets, session_tokens
+from objstore.engine.lists import after_prefix
 from objstore.engine.recent import Recent
 from objstore.engine.registers import Registers
 from objstore.model.errors import Conflict, InvalidRequest, NotFound, Unavailable
@@ -266,8 +267,7 @@ class Identities:
 
     async def _all(self, kind: type[T]) -> list[T]:
         prefix = _PREFIX[kind].encode()
-        end = prefix[:-1] + bytes((prefix[-1] + 1,))
-        found = await self._registers.scan_all(SYSTEM_BUCKET, Space.IDENTITY, start=prefix, end=end)
+        found = await self._registers.scan_all(SYSTEM_BUCKET, Space.IDENTITY, start=prefix, end=after_prefix(prefix))
         records = await asyncio.gather(*(self._read(kind, name[len(prefix) :].decode()) for name, _ in found))
         return [record for record in records if record is not None]
 

@@ -15,7 +15,8 @@ the ballot of its write, which rises with every write of the key, also over its 
 oldest go, and the next one says how many: the last one of a key, which tells what became of it, is never among them.
 
 `gone` says that a key was deleted while its bucket was migrated from another service, which still has it. A scan of the
-bucket finds such a key, hidden and without versions, so that a list of both knows what not to show.
+bucket finds such a key, hidden and without versions, so that a list of both knows what not to show. It may also be the
+mark of a copy that is on its way from there (engine/adopting.py); for all others that is a delete of another migration.
 
 What an unfinished PUT has stored is given up by the register's `ids_floor` (objstore/register/change.py).
 """
@@ -23,6 +24,7 @@ What an unfinished PUT has stored is given up by the register's `ids_floor` (obj
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from itertools import accumulate
 
 import msgspec
 
@@ -162,9 +164,10 @@ def has_inline_room(state: KeyState) -> bool:
 
 def written(before: KeyState, after: KeyState, data: bytes = b"", result: bytes = b"") -> Outcome:
     """`data`: the inline body of the version that `before` does not have. TooManyVersions when it is too much."""
-    known = {one.version_id for one in before.versions}
-    pieces = [inline_piece(before, one) for one in after.versions if one.version_id in known]
-    kept = tuple(piece for piece in pieces if piece[1])
+    lengths = [inline_length(one) for one in before.versions]
+    pieces = zip(accumulate(lengths, initial=0), lengths, strict=False)  # as `inline_piece`, of all in one go
+    known = {one.version_id: piece for one, piece in zip(before.versions, pieces, strict=True) if piece[1]}
+    kept = tuple(known[one.version_id] for one in after.versions if one.version_id in known)
     body = body_with(after)
     if len(body) > limits.KEY_STATE_BYTES_MAX and len(after.versions) > len(before.versions):
         raise TooManyVersions("what is known of all versions of the key is too much; delete some of them")
@@ -232,10 +235,8 @@ def made_by(state: KeyState, upload: bytes) -> ObjectVersion | None:
 # --- events
 
 
-def announced(state: KeyState, event: Event | None) -> KeyState:
+def announced(state: KeyState, event: Event) -> KeyState:
     """With the event of the write that this change makes; its sequence is not known yet."""
-    if event is None:
-        return state
     assert not event.sequence
     events = (*state.events, event)
     return msgspec.structs.replace(state, events=_bounded(events))

@@ -53,7 +53,7 @@ class BucketScan:
         expect: int = limits.LIST_PAGE_MAX,
         known: Known | None = None,
     ) -> None:
-        partitions = peers.topology.partitions_of(bucket, space)
+        partitions = peers.topology.partitions_of(bucket)
         self._peers = peers
         self._range = Range(bucket, space, end, _page_size(expect, len(partitions)))
         self._expect = expect

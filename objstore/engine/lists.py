@@ -56,10 +56,7 @@ class Lists:
                 common = name[: at + len(cut)]
                 last = common.decode()
                 page.prefixes.append(last)
-                beyond = after_prefix(common)
-                if not beyond:
-                    break
-                scan.skip_to(beyond)
+                scan.skip_to(after_prefix(common))
             else:
                 last = name.decode()
                 page.keys.append(last)
@@ -115,10 +112,7 @@ class Lists:
                 continue
             common = name[: at + len(cut)]
             found.append((common, None))
-            beyond = after_prefix(common)
-            if not beyond:
-                break
-            scan.skip_to(beyond)
+            scan.skip_to(after_prefix(common))
         versions = await asyncio.gather(
             *(self._versions_of(bucket, name, listing) for name, listing in found if listing)
         )
@@ -176,7 +170,8 @@ def _older(versions: list[VersionEntry], marker: str) -> list[VersionEntry]:
 
 
 def after_prefix(prefix: bytes) -> bytes:
-    """The smallest name above every name with this prefix; b"" if there is none."""
+    """The smallest name above every name with this prefix; b"" if there is none. Only the empty prefix of UTF-8 has
+    none, for no byte of UTF-8 is 0xff."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes((stripped[-1] + 1,)) if stripped else b""
 
@@ -186,5 +181,5 @@ def _after_token(start: bytes, lead: bytes, cut: bytes) -> bytes:
     if cut and start.startswith(lead):
         at = start.find(cut, len(lead))
         if at >= 0 and at + len(cut) == len(start):
-            return after_prefix(start) or start + b"\x00"
+            return after_prefix(start)
     return start + b"\x00"

@@ -8,6 +8,7 @@ were counted when they came.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from objstore.engine.buckets import ENABLED, Buckets
@@ -17,13 +18,11 @@ from objstore.engine.registers import Registers
 from objstore.engine.types import ObjectInfo
 from objstore.engine.uploadstate import part_key
 from objstore.model.quota import NOTHING, Need
-from objstore.model.records import KeyState, PartState, RegisterKey, Space, decode
+from objstore.model.records import BucketState, KeyState, PartState, RegisterKey, Space, decode
 from objstore.ports import Buffer
 from objstore.register.change import Change, Outcome, body_of
 
 Work = TypeVar("Work", bound=Callable[..., Awaitable[Any]])
-
-ONE_OBJECT = Need(objects=1)
 
 
 def added(space: Space, before: bytes, after: bytes) -> Need:
@@ -84,21 +83,15 @@ class Guarded:
         async def guarded(
             bucket_name: str, key: str, body: AsyncIterator[Buffer], size: int, *rest: Any, **options: Any
         ) -> Any:
-            bucket = await self._buckets.get(bucket_name)
-            ledger = self._quotas.know(bucket_name, bucket)
-            if ledger is None:
-                return await work(bucket_name, key, body, size, *rest, **options)
-
-            async def exactly() -> Need:
+            async def exactly(bucket: BucketState) -> Need:
                 if bucket.versioning == ENABLED:
                     return Need(size, 1)
                 found = await self._registers.read(RegisterKey(bucket.id, Space.OBJECT, key.encode()))
                 old = find(state_of(body_of(found)), NULL)
                 return Need(size - old.size, int(old.marker)) if old is not None else Need(size, 1)
 
-            room = await self._quotas.room(bucket.id, ledger, Need(size, 1), exactly)
-            with self._quotas.holding(ledger, room):
-                return await work(bucket_name, key, body, size, *rest, **options)
+            run = partial(work, bucket_name, key, body, size, *rest, **options)
+            return await self._within(bucket_name, Need(size, 1), exactly, run)
 
         return cast(Work, guarded)
 
@@ -112,18 +105,13 @@ class Guarded:
             *rest: Any,
             **options: Any,
         ) -> Any:
-            bucket = await self._buckets.get(bucket_name)
-            ledger = self._quotas.know(bucket_name, bucket)
-            if ledger is None:
-                return await work(bucket_name, key, base, body, size, *rest, **options)
             need = Need(size, int(base is None))
 
-            async def exactly() -> Need:
+            async def exactly(_: BucketState) -> Need:
                 return need
 
-            room = await self._quotas.room(bucket.id, ledger, need, exactly)
-            with self._quotas.holding(ledger, room):
-                return await work(bucket_name, key, base, body, size, *rest, **options)
+            run = partial(work, bucket_name, key, base, body, size, *rest, **options)
+            return await self._within(bucket_name, need, exactly, run)
 
         return cast(Work, guarded)
 
@@ -138,12 +126,7 @@ class Guarded:
             *rest: Any,
             **options: Any,
         ) -> Any:
-            bucket = await self._buckets.get(bucket_name)
-            ledger = self._quotas.know(bucket_name, bucket)
-            if ledger is None:
-                return await work(bucket_name, key, upload_id, number, body, size, *rest, **options)
-
-            async def exactly() -> Need:
+            async def exactly(bucket: BucketState) -> Need:
                 try:
                     register = part_key(bucket.id, bytes.fromhex(upload_id), number)
                 except ValueError:
@@ -151,11 +134,26 @@ class Guarded:
                 found = body_of(await self._registers.read(register))
                 return Need(size - decode(found, PartState).size if found else size)
 
-            room = await self._quotas.room(bucket.id, ledger, Need(size), exactly)
-            with self._quotas.holding(ledger, room):
-                return await work(bucket_name, key, upload_id, number, body, size, *rest, **options)
+            run = partial(work, bucket_name, key, upload_id, number, body, size, *rest, **options)
+            return await self._within(bucket_name, Need(size), exactly, run)
 
         return cast(Work, guarded)
+
+    async def _within(
+        self,
+        bucket_name: str,
+        at_most: Need,
+        exactly: Callable[[BucketState], Awaitable[Need]],
+        run: Callable[[], Awaitable[Any]],
+    ) -> Any:
+        """Run what adds so much, with room for it if there is a quota."""
+        bucket = await self._buckets.get(bucket_name)
+        ledger = self._quotas.know(bucket_name, bucket)
+        if ledger is None:
+            return await run()
+        room = await self._quotas.room(bucket.id, ledger, at_most, partial(exactly, bucket))
+        with self._quotas.holding(ledger, room):
+            return await run()
 
     def complete(self, work: Work) -> Work:
         async def guarded(bucket_name: str, *rest: Any, **options: Any) -> Any:

@@ -6,11 +6,13 @@ See engine/movestate.py for what a rename leaves in the registers, engine/renami
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Iterable
 from typing import Protocol
 
 import msgspec
 
+from objstore.engine.buckets import bucket_key, unmarked
 from objstore.engine.keystate import (
     announced,
     beside,
@@ -32,7 +34,7 @@ from objstore.engine.movestate import (
     stayed,
 )
 from objstore.model import limits
-from objstore.model.errors import Unavailable
+from objstore.model.errors import ObjstoreError, Unavailable
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
 from objstore.model.records import KeyState, Leaving, Lent, RegisterKey, Retired, Space, Value
 from objstore.ports import Clock
@@ -77,7 +79,13 @@ async def abandon(registers: Changing, key: RegisterKey, id: bytes, homes: Itera
 
 
 async def finish(registers: Changing, key: RegisterKey, leaving: Leaving, now_ms: int) -> None:
-    """Of a rename that was made: the source lets go, then the target forgets it."""
+    """Of a rename that was made: the source lets go, then the target forgets it.
+
+    Before that a look at the bucket, as after any write of the target. Whoever deletes the bucket may have found
+    nothing there, and would find nothing here either (INV-8)."""
+    bucket = bucket_key(leaving.bucket)
+    if unmarked(body_of(await registers.read(bucket)), key.bucket).body is not None:
+        await registers.change(bucket, lambda body: unmarked(body, key.bucket))
     await registers.change(key, _departing(leaving, now_ms))
     await registers.change(object_key(key.bucket, leaving.to), _receiving(leaving.id))
 
@@ -195,6 +203,8 @@ class ObjectKeys:
             there = state_of(body_of(await self._settling.read(object_key(key.bucket, going.to))))
             if has_arrived(there, going.id):
                 gone = tuple(one for one in state.versions if one.version_id != going.version)
+                with contextlib.suppress(ObjstoreError):  # lists show it until the source has let go
+                    await finish(self._settling, key, going, self._clock.wall_ms())
                 return value, msgspec.structs.replace(state, versions=gone, gone=going.migration)
             before = going
             value = await self._registers.read(key, with_data=True)

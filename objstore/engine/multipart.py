@@ -36,7 +36,7 @@ from objstore.engine.types import (
 )
 from objstore.engine.uploadstate import ENDED, ended_as, part_key, upload_key
 from objstore.engine.writing import BlobWriter
-from objstore.model import limits, notification
+from objstore.model import bucketconfig, limits, notification
 from objstore.model.context import current_origin
 from objstore.model.errors import (
     InvalidPart,
@@ -45,7 +45,7 @@ from objstore.model.errors import (
     PartTooSmall,
 )
 from objstore.model.ids import BucketId, uuid7
-from objstore.model.locking import with_default
+from objstore.model.locking import BucketLock, with_default
 from objstore.model.records import (
     NO_LOCK,
     Attempt,
@@ -101,7 +101,7 @@ class Multipart:
         bucket = await self._buckets.get(bucket_name, fresh=True)
         now = self._clock.wall_ms()
         upload = uuid7(now, self._random.bytes(10))
-        lock = with_default(lock, bucket.config, now)
+        lock = with_default(lock, bucketconfig.get(bucket.config, BucketLock), now)
         state = UploadState(key.encode(), now, headers, tags=dict(tags or {}), lock=lock, sealed=sealed)
         new = Outcome(b"", encode(state), encode(ListEntry(0, "", now)))
         await self._registers.change(upload_key(bucket.id, key.encode(), upload), lambda _: new)
@@ -124,7 +124,7 @@ class Multipart:
     ) -> PartInfo:
         """Before the first byte is taken, `admit` may refuse the headers of the upload that the part belongs to, and
         `unseal` is asked for its key."""
-        bucket = await self._buckets.get(bucket_name)
+        bucket = await self._buckets.get(bucket_name, fresh=True)
         upload = _parse_id(upload_id)
         state = await self._open_upload(bucket.id, key, upload)
         if admit is not None:
@@ -150,7 +150,7 @@ class Multipart:
     async def list_parts(
         self, bucket_name: str, key: str, upload_id: str, *, after: int = 0, limit: int = limits.LIST_PAGE_MAX
     ) -> PartPage:
-        bucket = await self._buckets.get(bucket_name)
+        bucket = await self._buckets.get(bucket_name, fresh=True)
         upload = _parse_id(upload_id)
         state = await self._open_upload(bucket.id, key, upload)
         parts = await self._parts(bucket.id, upload, after, limit + 1)
@@ -178,7 +178,7 @@ class Multipart:
             if after_upload:
                 start = max(lead, upload_name(name, _parse_id(after_upload)) + b"\x00")
             elif cut and name.endswith(cut) and name.startswith(lead):
-                start = after_prefix(name) or name
+                start = after_prefix(name)
             else:
                 start = max(lead, name + b"\x01")
         scan = self._registers.scan(bucket.id, Space.UPLOAD, start=start, end=after_prefix(lead), expect=limit + 1)
@@ -378,7 +378,7 @@ class Multipart:
 
     async def abort(self, bucket_name: str, key: str, upload_id: str) -> None:
         """NoSuchUpload when it has ended already, also when a Complete wins while this runs."""
-        bucket = await self._buckets.get(bucket_name)
+        bucket = await self._buckets.get(bucket_name, fresh=True)
         upload = _parse_id(upload_id)
         while True:
             state = await self._upload(bucket.id, key, upload)
@@ -392,10 +392,8 @@ class Multipart:
         now = self._clock.wall_ms()
 
         def change(body: bytes) -> Outcome:
-            if not body:
-                raise _no_upload(upload.hex())
-            state = decode(body, UploadState)
-            if (state.status, state.attempt) != (before.status, before.attempt):
+            state = decode(body, UploadState) if body else None  # it ended long ago
+            if state is None or (state.status, state.attempt) != (before.status, before.attempt):
                 return Outcome(b"other")
             return Outcome(b"done", encode(ended_as(state, becomes, now)))
 

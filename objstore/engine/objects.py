@@ -1,4 +1,4 @@
-"""Operations on object keys: put, head, delete, list. One change on one register each is the only commit point."""
+"""Operations on the keys of objects: put, head, amend, read, delete. One change of one register is the commit point."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from objstore.engine.registers import Registers
 from objstore.engine.sealing import SealedBody, Sealing, unsealed, unsealed_inline
 from objstore.engine.types import ALWAYS, Deleted, ObjectInfo, WriteCondition
 from objstore.engine.writing import BlobLabel, BlobWriter
-from objstore.model import limits, notification
+from objstore.model import bucketconfig, limits, notification
 from objstore.model.bucketconfig import migration_of
 from objstore.model.context import current_origin
 from objstore.model.errors import (
@@ -53,7 +53,7 @@ from objstore.model.errors import (
     WrongMD5,
 )
 from objstore.model.ids import BlobId, BucketId, uuid7
-from objstore.model.locking import with_default
+from objstore.model.locking import BucketLock, with_default
 from objstore.model.manifest import BlobRef
 from objstore.model.records import (
     NO_LOCK,
@@ -120,7 +120,7 @@ class Objects:
         body to who does not have the key."""
         if size:
             self._writer.need_room()
-        kept = sealed_size(size) if sealing is not None else size
+        kept = _kept_size(size, sealing)
         inline = size == 0 or (inline and kept <= limits.INLINE_SIZE_MAX)
         unit = INLINE if inline else uuid7(self._registers.id_ms(), self._random.bytes(10))
         by_cluster = sealing is not None and sealing.record.kind != BY_CLIENT
@@ -169,24 +169,26 @@ class Objects:
         bucket = await self._buckets.get(bucket_name)
         asked = self._buckets.ask(bucket_name)
         try:
+            if _kept_size(size, sealing) > limits.INLINE_SIZE_MAX:  # fragments name their bucket: not one that is gone
+                bucket = await self._buckets.told(bucket_name, asked)
             stored = await self.store(bucket, bucket_name, key, body, size, headers, content_md5, sealing=sealing)
             try:
                 added = finish() if finish is not None else {}
-                now = await self._buckets.told(bucket_name, asked)
+                bucket = await self._buckets.told(bucket_name, asked)
             except BaseException:
                 self._writer.discard(stored.blobs)
                 raise
         finally:
             leave(asked)
             del asked  # it holds the error that it raised, and that one this frame
-        mode = now.versioning
-        lock = with_default(lock, now.config, self._clock.wall_ms())
+        mode = bucket.versioning
+        lock = with_default(lock, bucketconfig.get(bucket.config, BucketLock), self._clock.wall_ms())
         version = self.new_version(
             size, stored.md5.hex(), {**headers, **added}, stored.blobs, mode=mode, tags=dict(tags or {}), lock=lock
         )
         if sealing is not None:
             version = msgspec.structs.replace(version, inline=len(stored.data), sealed=sealing.record)
-        tell = announcement(now.config, bucket_name, key, current_origin(), mode)
+        tell = announcement(bucket.config, bucket_name, key, current_origin(), mode)
         version = await self._commit_anyhow(
             bucket, bucket_name, key, version, stored.data, condition, mode, sealing, tell, event
         )
@@ -410,7 +412,7 @@ class Objects:
                 gone = find(state, version_id)
                 check(condition, gone)
                 if gone is None:
-                    return written(state, buried(state, migration)) if migration and not state.versions else Outcome()
+                    return turned(state, buried(state, migration))
                 check_unlocked(gone.lock, now, bypass=bypass)
                 new = tell.of(removed(state, gone, now, migration), removed_event, gone, now)
                 return written(state, new, result=_did(gone, marker=False))
@@ -420,7 +422,7 @@ class Objects:
                 return written(state, new, result=_did(marker, marker=True))
             old = current(state)
             if old is None:
-                return written(state, buried(state, migration)) if migration else Outcome()
+                return turned(state, buried(state, migration))
             check_unlocked(old.lock, now, bypass=bypass)
             new = tell.of(removed(state, old, now, migration), removed_event, old, now)
             return written(state, new, result=_did(old, marker=False))
@@ -428,6 +430,10 @@ class Objects:
         did = await self._keys.change(_key(bucket.id, key), change)
         self._nudge(bucket.id, tell, removed_event, marked_event)
         return msgspec.msgpack.decode(did, type=Deleted) if did else Deleted()
+
+
+def _kept_size(size: int, sealing: Sealing | None) -> int:
+    return sealed_size(size) if sealing is not None else size
 
 
 def _wanted(state: KeyState, bucket: str, key: str, version_id: str | None) -> ObjectVersion:

@@ -1,7 +1,7 @@
 """Who can be reached: addresses from the directory, health from what calls experience.
 
 Two sources are joined: a lease in the coordinator says that a node lives, a failed call says that it does not
-answer us. The second matters while a lease has not run out yet and while the coordinator is away (P7).
+answer us. The second matters while a lease has not run out yet and while the coordinator is away.
 Nothing here decides correctness; it only orders whom to ask first.
 """
 
@@ -17,7 +17,6 @@ from typing import TypeAlias
 from objstore.cluster.directory import Directory
 from objstore.engine.calls import ask
 from objstore.model import limits
-from objstore.model.cluster import is_at_least
 from objstore.model.errors import (
     DeadlineExceeded,
     InsufficientStorage,
@@ -78,7 +77,7 @@ class Peers:
         the same. Returns with a later map at once, without one when all have answered or REFRESH_S are over; and at
         once if the map is not the `known` one any more, by which the stale question was asked.
 
-        The nodes are asked because the data path needs no coordinator (P7); next time it will be other nodes."""
+        The nodes are asked because the data path needs no coordinator; next time it will be other nodes."""
         if known is None or self.directory.topology is known:
             await asyncio.shield(self._begin_refresh())
 
@@ -110,7 +109,7 @@ class Peers:
         try:
             await self.directory.refresh()
         except ObjstoreError as error:
-            log.info("the coordinator does not show the map: %s", error)
+            log.debug("the coordinator does not show the map: %s", error)
 
     async def ask_everybody(self) -> None:
         """Read the map of every node that has a lease; those that do not answer soon are not waited for."""
@@ -121,7 +120,7 @@ class Peers:
         try:
             _, raw = await ask(self, node, MapRead(), MapFound, timeout_s=timeout_s)
         except ObjstoreError as error:
-            log.info("node %s does not show the map: %s", node, error)
+            log.debug("node %s does not show the map: %s", node, error)
             return
         if raw:
             self.directory.offer(bytes(raw))
@@ -229,8 +228,7 @@ class Peers:
 
     def is_full(self, node: NodeId) -> bool:
         """Says in its lease that it takes no new data. Not believed while nobody can say it anew."""
-        lease = self.directory.lease(node)
-        return lease is not None and not self.directory.problem and is_at_least(lease.level, "full")
+        return node in self.directory.full and not self.directory.problem
 
     def takes_data(self, node: NodeId) -> bool:
         return self.is_up(node) and not self.is_full(node)
@@ -244,13 +242,13 @@ class Peers:
         not hold it. Nodes that are missing and not given up may be back in a moment: the write itself finds out, and
         its client may try again."""
         topology = self.topology
-        full = [node for node in topology.node_ids if self.is_full(node)]
+        full = [node for node in topology.node_ids if self.is_full(node)] if self.directory.full else []
         if not full:
             return
         out = topology.map.newest.out
         roomy = sum(node not in out and not self.is_full(node) for node in topology.node_ids)
         if roomy <= topology.code.k:
-            names = " ".join(sorted(topology.node(node).name for node in full))
+            names = topology.map.names_of(full)
             raise InsufficientStorage(
                 f"The cluster is full: {names} take no new data, and {topology.code.k + 1} nodes with room are needed. "
                 "Delete objects, or add nodes. What was deleted gives its space back soon: objstore status says when."

@@ -29,6 +29,7 @@ class Placer:
         self._usable = usable
         self._is_full = is_full
         self._taken: set[NodeId] = {node for node in owners if usable(node)}
+        self.owners_usable = len(self._taken)  # at first
         self._failed: set[NodeId] = set()
 
     def first(self, shard: int) -> NodeId | None:

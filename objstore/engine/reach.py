@@ -95,8 +95,8 @@ class Reachability:
             for task in asking:
                 task.cancel()
             await asyncio.gather(*asking, return_exceptions=True)
-        silent = sorted(topology.node(node).name for node in topology.node_ids if node not in here)
-        return self._say(self._judge(topology, here), " ".join(silent))
+        silent = topology.map.names_of([node for node in topology.node_ids if node not in here])
+        return self._say(self._judge(topology, here), silent)
 
     def _judge(self, topology: Topology, here: set[NodeId]) -> Reach:
         """Mostly the same nodes answer as the last time: with many partitions judging takes a while."""

@@ -283,7 +283,7 @@ class SegmentSource:
 
     async def _locate_all(self, *, everybody: bool) -> None:
         """Ask every node that has a lease which shards it has, or really every member: what this process knows of
-        leases may be out of date, above all while the coordinator is away (P7)."""
+        leases may be out of date, above all while the coordinator is away."""
         topology = self._peers.topology
         request = FragLocate(self.ref.id, self.segment)
         nodes = [node for node in topology.node_ids if everybody or self._peers.has_lease(node)]

@@ -92,7 +92,7 @@ def _freely(count: int) -> AbstractAsyncContextManager[None]:
 
 
 class Rebuilder:
-    """`backfill`: no client waits, and what it writes is no new data, so that nodes take it for longer (P8)."""
+    """`backfill`: no client waits, and what it writes is no new data, so that nodes take it for longer."""
 
     def __init__(self, calls: Calls, *, backfill: bool = True) -> None:
         self._calls = calls

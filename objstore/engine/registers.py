@@ -1,7 +1,7 @@
 """Shell around the pure rounds of objstore/register: sends, waits, backs off, gives up in time.
 
 Every operation ends within OPERATION_TIMEOUT_S: with its result, with the refusal of a condition at a value
-that is known to be chosen, or with Unavailable. A lost race is retried, never reported as a condition (P2).
+that is known to be chosen, or with Unavailable. A lost race is retried, never reported as a condition.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from objstore.model.errors import GivenUp, InsufficientStorage, ObjstoreError, Q
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space, Value
 from objstore.placement.topology import Topology
-from objstore.ports import Clock, Random
+from objstore.ports import Boards, Clock, Random
 from objstore.register.change import Change, Decision, apply
 from objstore.register.proposer import Done, Promised, ReadRound, Retry, Send, ShortWrite, Target, WriteRound
 from objstore.register.quorum import majority_first, members
@@ -59,10 +59,17 @@ class _Turn:
 
 class Registers:
     def __init__(
-        self, peers: Peers, clock: Clock, random: Random, *, copying: bool = False, listed_bytes: int = BYTES_MAX
+        self,
+        peers: Peers,
+        clock: Clock,
+        random: Random,
+        *,
+        copying: bool = False,
+        boards: Boards | None = None,
+        listed_bytes: int = BYTES_MAX,
     ) -> None:
         """`copying`: keep what is written, or read with its data, to tell it again while nothing changes; and what it
-        takes to write in one round (`_write_short`).
+        takes to write in one round (`_write_short`). `boards`: by which nodes of this machine say that nothing has.
         `listed_bytes`: so much of what lists have read is kept."""
         self._peers = peers
         self._clock = clock
@@ -71,10 +78,14 @@ class Registers:
         self._ids_ms = 0
         self._usual_s: dict[type, float] = {ReadRound: 0.0, WriteRound: 0.0, ShortWrite: 0.0}
         self._known = Known(listed_bytes)  # to lists
-        self._vouching = Vouching(peers, partial(self._patience_s, ReadRound)) if copying else None
+        self._vouching = Vouching(peers, partial(self._patience_s, ReadRound), boards) if copying else None
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
         self._turns: dict[RegisterKey, _Turn] = {}  # of keys that are being written here
+
+    def peek(self, key: RegisterKey) -> Value | None:
+        """As `read`, where there is nothing to wait for; else None."""
+        return self._vouching.peek(key.pack(), self._tag(key)) if self._vouching is not None else None
 
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         """The value as chosen at some moment between call and return (linearizable).
@@ -82,8 +93,7 @@ class Registers:
         Without `with_data` the result's data may be empty. Raises QuorumLost when no majority answers in time.
         """
         if self._vouching is not None:
-            target = self._target(key)
-            vouched = await self._vouching.read(target.key, target.tag)
+            vouched = await self._vouching.read(key.pack(), self._tag(key))
             if vouched is not None:
                 return vouched
         deadline = self._clock.monotonic() + limits.OPERATION_TIMEOUT_S
@@ -160,6 +170,8 @@ class Registers:
         return max(self._clock.wall_ms(), self._ids_ms)
 
     async def close(self) -> None:
+        if self._vouching is not None:
+            self._vouching.close()
         if self._reservations is not None:
             await self._reservations.close()
 
@@ -170,9 +182,12 @@ class Registers:
         turn.users += 1
         mine = False
         try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(TURN_S):
-                    mine = await turn.lock.acquire()
+            if turn.users == 1:  # nobody to wait for, and so no timer
+                mine = await turn.lock.acquire()
+            else:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(TURN_S):
+                        mine = await turn.lock.acquire()
             return await self._race(key, decide, deadline, may_be_short=may_be_short)
         finally:
             if mine:
@@ -216,7 +231,7 @@ class Registers:
                     self._note_written(machine, outcome, reserved)
                 return outcome
             if outcome is Retry.FULL:
-                names = " ".join(sorted(topology.node(node).name for node in machine.full))
+                names = topology.map.names_of(machine.full)
                 raise InsufficientStorage(
                     f"No room for new metadata: {names} keep this key and are full. Delete objects or add nodes."
                 )
@@ -305,6 +320,10 @@ class Registers:
         """Whom this process asks for changes if it can: the fewer they are for all keys, the less it costs."""
         up = self._peers.are_up(members(target.sets))
         return majority_first(target.sets, up, self._ballots.proposer)[0]
+
+    def _tag(self, key: RegisterKey) -> int:
+        topology = self._peers.topology
+        return topology.meta_view(topology.partition_of_register(key)).tag
 
     def _target(self, key: RegisterKey) -> Target:
         topology = self._peers.topology

@@ -1,7 +1,8 @@
 """Rotation of the cluster's keys: under which of them objects are, and putting data keys under the current one.
 
 Only the wrapped data key of an object changes, in its register: its bytes, version, ETag and date stay. What is written
-meanwhile is under the current key anyway, once every gateway has it first in its list.
+or renamed meanwhile is under the current key anyway, once every gateway has it first in its list. So an object may go
+unseen that is renamed from a name that is still to be looked at to one that was.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ async def look(
     put there."""
     census = Census()
     for bucket in await engine.list_buckets():
+        await _count_uploads(engine, bucket.name, census)  # first: what is completed then is counted twice, not never
         async for entries in _pages(engine, bucket.name):
             for at in range(0, len(entries), AT_ONCE):
                 some = (
@@ -50,7 +52,6 @@ async def look(
                 )
                 await asyncio.gather(*some)
                 tell(census)
-        await _count_uploads(engine, bucket.name, census)
     return census
 
 
@@ -94,6 +95,14 @@ async def _one(
         census.by_clients += 1
     else:
         census.by_key[sealed.key_id] += 1
+
+
+def renewed(ring: KeyRing | None, bucket: str, random: Random, sealed: Sealed | None) -> Sealed | None:
+    """Under the current key, if it is under an older one that is at hand."""
+    if ring is None or sealed is None or sealed.kind == BY_CLIENT or sealed.key_id == ring.current:
+        return sealed
+    sealing = _opened(sealed, ring, bucket)
+    return rewrapped(sealing, ring.current, ring.keys[ring.current], bucket, random) if sealing is not None else sealed
 
 
 def _opened(sealed: Sealed, ring: KeyRing | None, bucket: str) -> Sealing | None:

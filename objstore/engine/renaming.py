@@ -5,7 +5,7 @@ Four changes of registers, in this order (what they write is said in engine/move
     1  source    if the conditions hold: this version is leaving; lent are its blobs that were stored under this key
        homes     likewise those that an earlier rename brought from elsewhere
     2  target    if the conditions hold: the version, and that it has arrived. This is the moment of the rename.
-    3  source    lets go of the version
+    3  source    lets go of the version, after a look at the bucket
     4  target    forgets the arrival
 
 A refusal before or at 2 undoes what is there. After any other end 2 may have happened: whoever reads or writes the
@@ -38,6 +38,7 @@ from objstore.engine.movestate import NotCovered, arrived, borrowed_from, homes_
 from objstore.engine.moving import ObjectKeys, abandon, finish, object_key
 from objstore.engine.objects import Objects
 from objstore.engine.registers import Registers
+from objstore.engine.sealing import Renew
 from objstore.engine.types import ALWAYS, WriteCondition
 from objstore.model import notification
 from objstore.model.bucketconfig import migration_of
@@ -76,14 +77,16 @@ class Renames:
         condition: WriteCondition = ALWAYS,
         source_condition: WriteCondition = ALWAYS,
         token: str = "",
+        renew: Renew = lambda sealed: sealed,
     ) -> None:
         """`condition`: of what the target has now. `token`: the same for all repeats of a request, so that one that
-        comes after it was done is told so. NoSuchKey, PreconditionFailed, NotRenamable (versioned), TooManyRenames."""
+        comes after it was done is told so. `renew`: see engine/rekeying.py.
+        NoSuchKey, PreconditionFailed, NotRenamable (versioned), TooManyRenames."""
         assert source != target
         bucket = await self._buckets.get(bucket_name, fresh=True)
         if bucket.versioning:
             raise NotRenamable(_VERSIONED)
-        one = _Rename(bucket_name, bucket, source, target, condition, source_condition, token)
+        one = _Rename(bucket_name, bucket, source, target, condition, source_condition, token, renew)
         for _ in range(ATTEMPTS):
             try:
                 await self._try(one)
@@ -98,8 +101,12 @@ class Renames:
         raise Unavailable(f"the object {source!r} is written or renamed again and again; try later")
 
     async def _was_made(self, one: _Rename) -> bool:
+        """By an earlier request with this token. If its gateway died before the source let go, lists show that."""
         target = object_key(one.bucket.id, one.target)
-        return await self._keys.change(target, lambda _: Outcome(_NOT_YET), op=one.op) != _NOT_YET
+        if await self._keys.change(target, lambda _: Outcome(_NOT_YET), op=one.op) == _NOT_YET:
+            return False
+        await self._keys.change(object_key(one.bucket.id, one.source), _settled)
+        return True
 
     async def _try(self, one: _Rename) -> None:
         key = object_key(one.bucket.id, one.source)
@@ -110,7 +117,8 @@ class Renames:
         now = self._clock.wall_ms()
         tell = announcement(one.bucket.config, one.bucket_name, one.source.decode(), current_origin(), "")
         removal = tell.of(KeyState(), notification.REMOVED, version, now).events
-        going = Leaving(id, one.target, version.version_id, removal, migration_of(one.bucket.config))
+        migration = migration_of(one.bucket.config)
+        going = Leaving(id, one.target, version.version_id, removal, migration, one.bucket_name)
         lent = _by_home(version, one.source)
         own = lent.pop(one.source, [])
         lent.pop(one.target, None)
@@ -156,6 +164,7 @@ class Renames:
             version,
             version_id=uuid7(now, self._random.bytes(10)),
             upload_id=b"",
+            sealed=one.renew(version.sealed),
             borrowed=borrowed_from(homes_of(version, one.source), one.target),
         )
 
@@ -184,6 +193,7 @@ class _Rename:
         condition: WriteCondition,
         source_condition: WriteCondition,
         token: str,
+        renew: Renew,
     ) -> None:
         self.bucket_name = bucket_name
         self.bucket = bucket
@@ -191,6 +201,7 @@ class _Rename:
         self.target = target.encode()
         self.condition = condition
         self.source_condition = source_condition
+        self.renew = renew
         asked = b"\0".join((token.encode(), self.source, self.target))
         self.op = hashlib.blake2b(asked, digest_size=16).digest() if token else None
 
@@ -200,6 +211,12 @@ class _Changed(Conflict):
 
 
 _VERSIONED = "an object of a bucket that is or was versioned cannot be renamed; copy it, and delete it"
+
+
+def _settled(body: bytes) -> Outcome:
+    """Changes nothing, but for a rename that is on its way."""
+    settled_state(body)
+    return Outcome()
 
 
 def _check_never_versioned(state: KeyState) -> None:

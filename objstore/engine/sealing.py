@@ -36,6 +36,9 @@ class Sealing:
 Unseal: TypeAlias = Callable[[Sealed | None], Sealing | None]
 """From the record of an upload to its data key; raises what is to be answered when the key is not the right one."""
 
+Renew: TypeAlias = Callable[[Sealed | None], Sealed | None]
+"""The record of an object with the same data key, wrapped as that of a new object would be."""
+
 
 def new_sealing(kind: str, key_id: str, under: bytes, bucket: str, random: Random) -> Sealing:
     """For a new object: a fresh data key, wrapped under the key `under`."""

@@ -3,6 +3,12 @@
 
 Reads are vouched for in rounds, one after the other. A round asks each acceptor once for all reads that came while the
 last one was under way: the more there are, the less each costs. Whatever goes wrong here, the register is read anew.
+
+An acceptor that is late vouches for nothing, and is not asked, until its answer has come. What rests on it is kept
+meanwhile: that answer goes on where the one before ended, and a slow sync should not cost most of all copies.
+
+An acceptor on this machine vouches by its board (INV-29), and no read waits for it. It is asked now and then all the
+same: by that it knows that there are clients, to whom repair and scrub give way, and we know that it does not hang.
 """
 
 from __future__ import annotations
@@ -15,29 +21,38 @@ from objstore.engine.peers import Peers
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
-from objstore.register.copies import Copies
+from objstore.ports import Boards
+from objstore.register.copies import Copies, Copy
 from objstore.wire.messages import RegChanged, RegChanges, Reply
 
 BEHIND_MAX = 1000  # changes that a node may be ahead of what was heard of it; it does not remember many more
+UNASKED_S = 0.1  # after its board has vouched, an acceptor is asked
+TRUSTED_S = 1.0  # after its last answer, a board counts: a node that hangs may be replaced by a copy of its folder
 
 
 class _Round:
-    """`nodes`: who is asked, and then who has not answered."""
+    """`nodes`: who is asked, and then who has not answered. `passed`: who is not, as he is late for an earlier one."""
 
-    __slots__ = ("is_over", "nodes", "reads")
+    __slots__ = ("is_over", "nodes", "passed", "reads")
 
     def __init__(self) -> None:
         self.is_over = False
         self.nodes: dict[NodeId, int] = {}
-        self.reads: list[asyncio.Future[None]] = []
+        self.passed: frozenset[NodeId] = frozenset()
+        self.reads: list[asyncio.Future[frozenset[NodeId]]] = []  # each is told who has not answered
 
 
 class Vouching:
-    def __init__(self, peers: Peers, patience_s: Callable[[], float]) -> None:
+    def __init__(self, peers: Peers, patience_s: Callable[[], float], boards: Boards | None = None) -> None:
+        self._boards = boards
+        self._trusted_until: dict[NodeId, float] = {}  # by the clock of the loop
+        self._unasked: dict[NodeId, int] = {}
+        self._asking: asyncio.TimerHandle | None = None  # them
         self._copies = Copies()
         self._peers = peers
         self._patience_s = patience_s
         self._next: _Round | None = None
+        self._late: set[NodeId] = set()  # have not answered a round that is over
         self._is_busy = False  # a round is under way, or will be at the end of this turn of the loop
 
     def keep(self, key: bytes, tag: int, value: Value, marks: dict[NodeId, int], best: tuple[NodeId, ...] = ()) -> None:
@@ -52,18 +67,58 @@ class Vouching:
 
     def _listen(self, marks: Mapping[NodeId, int]) -> None:
         """Who writes much and reads nothing has to ask all the same; but not those on whom no copy rests."""
-        if any([0 < self._copies.mark_of(node) < mark - BEHIND_MAX for node, mark in marks.items()]):
-            self._join(marks)
+        for node, mark in marks.items():
+            if 0 < self._copies.mark_of(node) < mark - BEHIND_MAX:
+                self._join(marks)
+                return
+
+    def peek(self, key: bytes, tag: int) -> Value | None:
+        """The value as chosen at some moment of this call, if boards alone can tell."""
+        copy = self._find(key, tag)
+        return None if copy is None or self._to_ask(key, copy) else copy.value
 
     async def read(self, key: bytes, tag: int) -> Value | None:
         """The value as chosen at some moment between call and return; None: it has to be read."""
-        copy = self._copies.find(key, tag)
-        if copy is None or not all(self._peers.are_up(copy.nodes)):
+        copy = self._find(key, tag)
+        if copy is None:
             return None
-        ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._join(copy.marks).reads.append(ended)
-        await ended
+        nodes = self._to_ask(key, copy)
+        if not nodes:
+            return copy.value
+        ended: asyncio.Future[frozenset[NodeId]] = asyncio.get_running_loop().create_future()
+        self._join(nodes).reads.append(ended)
+        if not (await ended).isdisjoint(copy.nodes):
+            return None
         return copy.value if self._copies.find(key, tag) is copy else None
+
+    def close(self) -> None:
+        if self._asking is not None:
+            self._asking.cancel()
+
+    def _find(self, key: bytes, tag: int) -> Copy | None:
+        copy = self._copies.find(key, tag)
+        if copy is None or not self._late.isdisjoint(copy.nodes) or not all(self._peers.are_up(copy.nodes)):
+            return None
+        return copy
+
+    def _to_ask(self, key: bytes, copy: Copy) -> Mapping[NodeId, int]:
+        if self._boards is None:
+            return copy.marks
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        for node in copy.nodes:
+            if self._trusted_until.get(node, now) <= now:
+                return copy.marks
+        nodes = self._copies.to_ask(key, copy, self._boards.living())
+        if len(nodes) < len(copy.marks):
+            if not self._unasked:
+                self._asking = loop.call_later(UNASKED_S, self._ask_anyway)
+            self._unasked.update(copy.marks)
+        return nodes
+
+    def _ask_anyway(self) -> None:
+        self._join({node: mark for node, mark in self._unasked.items() if self._copies.mark_of(node)})
+        self._unasked.clear()
 
     def _join(self, nodes: Mapping[NodeId, int]) -> _Round:
         """The next round, which asks these too."""
@@ -79,7 +134,12 @@ class Vouching:
     def _begin(self) -> None:
         begun, self._next = self._next, None
         assert begun is not None
-        timer = asyncio.get_running_loop().call_later(self._patience_s(), self._end, begun)
+        if self._boards is not None:
+            self._boards.look_for(begun.nodes)
+        begun.passed = frozenset(self._late)
+        for node in begun.passed:
+            begun.nodes.pop(node, None)
+        timer = asyncio.get_running_loop().call_later(self._patience_s() if begun.nodes else 0, self._end, begun)
         for node in tuple(begun.nodes):
             since = self._copies.mark_of(node)
             self._peers.send(node, RegChanges(since), b"", partial(self._told, begun, since, timer))
@@ -95,21 +155,23 @@ class Vouching:
     ) -> None:
         if isinstance(reply, RegChanged):
             self._copies.hear(node, since, reply)
+            self._trusted_until[node] = asyncio.get_running_loop().time() + TRUSTED_S
         else:
             self._copies.forget(node)
         del begun.nodes[node]
+        self._late.discard(node)
         if not begun.nodes and not begun.is_over:
             timer.cancel()
             self._end(begun)
 
     def _end(self, begun: _Round) -> None:
-        """Who is late is not waited for: what was copied from him will be read from others."""
+        """Who is late is not waited for: what was copied from him is read from others meanwhile."""
         begun.is_over = True
-        for node in begun.nodes:
-            self._copies.forget(node)
+        self._late.update(begun.nodes)
+        silent = begun.passed.union(begun.nodes)
         for ended in begun.reads:
             if not ended.done():
-                ended.set_result(None)
+                ended.set_result(silent)
         self._is_busy = self._next is not None
         if self._is_busy:
             self._begin()

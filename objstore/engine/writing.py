@@ -44,13 +44,13 @@ LEAST_S = 0.001  # is no time left: a timer need not move the clock by so little
 SILENT_S = 0.3  # for an answer to the question whether it lives; on a busy machine that takes a while
 PLACE_S = 20.0  # for one shard on one node: an answer that was lost is waited for much longer by repair
 
-# Without enough nodes the error comes in time (P2); with m that hang there is time for those that stand in.
+# Without enough nodes the error comes in time; with m that hang there is time for those that stand in.
 assert max(OPENING_S, PUT_TIMEOUT_S) + SECOND_CHANCE_S <= limits.OPERATION_TIMEOUT_S
 
 
 @dataclass(frozen=True, slots=True)
 class BlobLabel:
-    """What every envelope of the blob says of it, so that the index can be rebuilt from fragments alone (P9)."""
+    """What every envelope of the blob says of it, so that the index can be rebuilt from fragments alone."""
 
     cluster_id: str
     bucket: bytes
@@ -162,10 +162,10 @@ class SegmentWriter:
         ]
         self.shape: SegmentShape = shape_of(self._headers[0])
         owners, handoff = topology.data_owners(self.partition), topology.handoff(self.partition)
-        takes = peers.takes_data
-        if all(sum(map(takes, nodes)) <= ref.k for nodes in (owners, topology.node_ids)):
-            takes = peers.may_take_data  # so many do not die at once: more likely they cannot renew their leases
-        self._placer = Placer(owners, handoff, takes, peers.is_full)
+        self._placer = Placer(owners, handoff, peers.takes_data, peers.is_full)
+        if self._placer.owners_usable <= ref.k and sum(map(peers.takes_data, topology.node_ids)) <= ref.k:
+            # So many do not die at once: more likely they cannot renew their leases.
+            self._placer = Placer(owners, handoff, peers.may_take_data, peers.is_full)
         self._sinks: list[Sink] = []
         self._adding: asyncio.Task[None] | None = None
 
@@ -255,6 +255,8 @@ class SegmentWriter:
         tasks = [asyncio.create_task(sink.finish()) for sink in self._sinks]
         try:
             await self._hurry(dict(zip(tasks, self._sinks, strict=True)), deadline)
+            if all([task.done() for task in tasks]):
+                return [task.result() for task in tasks]
             lost = [
                 shard
                 for shard, (sink, task) in enumerate(zip(self._sinks, tasks, strict=True))
@@ -264,9 +266,8 @@ class SegmentWriter:
                 await asyncio.wait(tasks)
             return [task.done() and task.result() for task in tasks]
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            if cut := [task for task in tasks if task.cancel()]:
+                await asyncio.gather(*cut, return_exceptions=True)
 
     async def _hurry(self, waits: Mapping[asyncio.Task[Any], Sink], deadline: float) -> None:
         """Returns when all have ended, or at the deadline.
@@ -310,7 +311,7 @@ class SegmentWriter:
         """Place shards that found no node, on any member that has a lease and holds none of this segment yet.
 
         A node that is back after a failure is not known to be at once; an acknowledged write must not lack a shard
-        for that (P1). Takes what it places out of `absent`; ends when no member is left to try, or in time: at the
+        for that. Takes what it places out of `absent`; ends when no member is left to try, or in time: at the
         deadline while there are too few shards, else once this has been tried for SECOND_CHANCE_S."""
         loop = asyncio.get_running_loop()
         patience = loop.time() + SECOND_CHANCE_S

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import msgspec
 
 from objstore.engine.announcing import Announcement
-from objstore.engine.keystate import placed, removed, state_of, written
+from objstore.engine.keystate import placed, removed, settled_state, written
 from objstore.lifecycle.rules import Action, Deed, due, due_of
 from objstore.model.lifecycle import Done, LifecycleRule
 from objstore.model.notification import EXPIRED, EXPIRED_MARKED
@@ -34,12 +34,13 @@ class Intent:
 
 def change_of(intent: Intent) -> Change:
     """Decides again on the state that it changes (INV-23); its result tells what it did. Repeat it until that is
-    nothing: one change makes one event, because events go by the ballot of their change."""
+    nothing: one change makes one event, because events go by the ballot of their change. StillLeaving: the key is being
+    renamed, and waits for the next round."""
     tells = intent.tell.may_want(EXPIRED) or intent.tell.may_want(EXPIRED_MARKED)
     at_once = 1 if tells else AT_ONCE
 
     def change(body: bytes) -> Outcome:
-        state = state_of(body)
+        state = settled_state(body)
         now = due(intent.key, state, intent.rules, intent.now_ms, intent.day_ms, versioned=intent.versioned)
         new, done = state, Done()
         for action in due_of(intent.seen, now)[:at_once]:

@@ -61,7 +61,6 @@ class MemberState(msgspec.Struct):
     pid: int = 0
     ticks: int = 0
     address: str = ""
-    restarts: int = 0
 
 
 class State(msgspec.Struct):

@@ -25,11 +25,12 @@ from pathlib import Path
 
 import msgspec
 
+from objstore.adapters.process import starved_s
 from objstore.local.folder import Folder, MemberState, State, is_alive, process_ticks
 from objstore.model.errors import InvalidRequest, ObjstoreError
 
 LOG_TAIL_LINES = 20
-LOG_BYTES_MAX = 16 << 20  # a log larger than this at a start is moved aside (one old one is kept)
+LOG_BYTES_MAX = 16 << 20  # a log larger than this is moved aside (one old one is kept)
 STOP_TIMEOUT_S = 8.0
 _TICK_S = 0.02
 _CHECK_BYTES_PER_S = 8 << 20  # of a slow disk that other processes read too
@@ -129,6 +130,8 @@ class Supervisor:
     def poll(self) -> None:
         """Notice members that ended. Call it often; `report` hears of each end that nobody asked for."""
         with self._lock:
+            for process in self._processes.values():
+                self._bound_log(process)
             if any([self._reap(process) for process in self._processes.values()]) or self._unsaved:
                 self._save()
 
@@ -193,7 +196,6 @@ class Supervisor:
             data = " with its old data"
         elif process.state.role == "node":
             data = " as a new, empty node"
-        process.state.restarts += 1
         self._spawn(process)
         return f"{process.state.name} started{data} (pid {process.state.pid})"
 
@@ -247,8 +249,7 @@ class Supervisor:
     def _spawn(self, process: _Process) -> None:
         member, state = process.member, process.state
         log = self._folder.log_of(member.name)
-        if log.exists() and log.stat().st_size > LOG_BYTES_MAX:
-            log.replace(log.with_suffix(".log.1"))
+        self._bound_log(process)
         with log.open("ab") as stderr:
             process.log_from = stderr.tell()
             process.child = subprocess.Popen(
@@ -267,6 +268,17 @@ class Supervisor:
         state.condition = "starting"
         self._report(state, f"starting (pid {state.pid})")
 
+    def _bound_log(self, process: _Process) -> None:
+        """Its process goes on appending to the same file, so that is emptied. Lines between the last that was copied
+        and that moment are lost: there is time for a few at most."""
+        log = self._folder.log_of(process.state.name)
+        if not log.exists() or log.stat().st_size <= LOG_BYTES_MAX:
+            return
+        with contextlib.suppress(OSError):  # a full disk: there is room once it is empty
+            shutil.copyfile(log, log.with_suffix(".log.1"))
+        os.truncate(log, 0)
+        process.log_from = 0
+
     def _command(self, process: _Process) -> list[str]:
         member, address = process.member, process.state.address
         # The others know these two by their address; a node publishes its new one with its lease.
@@ -280,6 +292,7 @@ class Supervisor:
         return _environment({**self._environment, **process.member.environment})
 
     def _wait_ready(self, processes: list[_Process]) -> None:
+        """As long as it takes where others keep the machine busy; a process that could run, and is not ready, fails."""
         waiting = list(processes)
         timeout_s = self._start_timeout_s + sum(map(self._checking_s, processes))
         deadline = time.monotonic() + timeout_s
@@ -290,10 +303,14 @@ class Supervisor:
                         waiting.remove(process)
                         self._save()
             if waiting and time.monotonic() > deadline:
+                late_s = max(timeout_s - _ran_s(process) for process in waiting)
                 names = ", ".join(p.state.name for p in waiting)
-                raise StartFailed(
-                    f"{names} did not become ready within {timeout_s:.0f} s\n{self.tail(waiting[0].state.name)}"
-                )
+                if late_s <= 0:
+                    raise StartFailed(
+                        f"{names} did not become ready within {timeout_s:.0f} s\n{self.tail(waiting[0].state.name)}"
+                    )
+                deadline = time.monotonic() + late_s
+                self._report(waiting[0].state, f"not ready yet, as this machine is busy; waiting for {names}")
             if waiting:
                 time.sleep(_TICK_S)
 
@@ -414,6 +431,11 @@ def end_leftovers(folder: Folder, *, patience_s: float = 2.0) -> list[str]:
 
 def _is_running(process: _Process) -> bool:
     return process.child is not None and process.child.poll() is None
+
+
+def _ran_s(process: _Process) -> float:
+    """For how long it has lived, without the time in which it waited for a core."""
+    return time.monotonic() - process.started - starved_s(process.state.pid)
 
 
 def _ended(code: int) -> str:

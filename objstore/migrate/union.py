@@ -32,9 +32,8 @@ def is_stale(listing: bytes, migration: bytes) -> bool:
     return not entry.versions and entry.version != migration
 
 
-def choose(here: Pair | None, there: Pair | None, migration: bytes) -> tuple[bool, bool]:
-    """Whether the next pair of this place and of the origin are taken; if both, that of the origin is dropped, unless
-    what is here is stale."""
+def choose(here: Pair | None, there: Pair | None) -> tuple[bool, bool]:
+    """Whether the next pair of this place and that of the origin have their turn; both, if they have the same name."""
     if here is None or there is None:
         return here is not None, there is not None
     return here[0] <= there[0], there[0] <= here[0]
@@ -52,7 +51,7 @@ class UnionScan:
     async def next(self) -> Pair | None:
         await asyncio.gather(self._fill_here(), self._fill_there())
         here, there = self._next_here, self._next_there
-        from_here, from_there = choose(here, there, self._migration)
+        from_here, from_there = choose(here, there)
         if from_here:
             self._next_here = None
         if from_there:

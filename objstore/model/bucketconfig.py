@@ -12,7 +12,7 @@ from objstore.model.encryption import BucketEncryption
 from objstore.model.identity import BucketAcl, BucketOwnership, BucketPolicy, PublicAccessBlock
 from objstore.model.inventory import BucketInventory
 from objstore.model.lifecycle import BucketLifecycle
-from objstore.model.locking import CONFIG_NAME, BucketLock
+from objstore.model.locking import BucketLock
 from objstore.model.notification import BucketNotification
 from objstore.model.origin import Origin
 from objstore.model.quota import BucketQuota
@@ -24,7 +24,7 @@ CONFIG: Mapping[str, type[msgspec.Struct]] = {
     "cors": BucketCors,
     "encryption": BucketEncryption,
     "lifecycle": BucketLifecycle,
-    CONFIG_NAME: BucketLock,
+    "object-lock": BucketLock,
     "inventory": BucketInventory,
     "notification": BucketNotification,
     "origin": Origin,

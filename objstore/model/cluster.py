@@ -8,7 +8,7 @@ computes the owners of a view. While `next` is set a partition is *joint* until 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Literal, get_args
 
 import msgspec
@@ -64,6 +64,13 @@ class ErasureCode(msgspec.Struct, frozen=True, order=True):
         return cls(int(k), int(m))
 
 
+class ClusterIdentity(msgspec.Struct, frozen=True):
+    """Made once, when the cluster is."""
+
+    id: str  # 32 hex digits
+    name: str = ""  # for people
+
+
 class Node(msgspec.Struct, frozen=True):
     """A member. Its address is not here: it comes with its lease and may change."""
 
@@ -112,13 +119,21 @@ class ClusterMap(msgspec.Struct, frozen=True):
         return bool(self.synced) and bool(self.synced[partition >> 3] >> (partition & 7) & 1)
 
     @property
+    def synced_count(self) -> int:
+        return int.from_bytes(self.synced, "big").bit_count()
+
+    @property
     def newest(self) -> View:
         return self.next or self.current
 
     @property
     def progress(self) -> tuple[int, int, int]:
         """Rises with every change of who owns what: of two maps of a cluster the one with the higher is the later."""
-        return self.newest.epoch, self.current.epoch, int.from_bytes(self.synced, "big").bit_count()
+        return self.newest.epoch, self.current.epoch, self.synced_count
+
+    def names_of(self, nodes: Collection[NodeId]) -> str:
+        """Of those that are members, for people."""
+        return " ".join(sorted(node.name for node in self.nodes if node.id in nodes))
 
 
 class NodeLease(msgspec.Struct, frozen=True):
@@ -145,6 +160,9 @@ class NodeLease(msgspec.Struct, frozen=True):
     scrub: ScrubReport = ScrubReport()
     sync_ms: int = 0  # what making a write durable usually took in the last minute; 0: too few to tell
 
+    def as_member(self) -> Node:
+        return Node(self.id, self.name, self.zone, self.capacity_bytes)
+
     @property
     def held_bytes(self) -> int:
         """What people call used: small objects are in the index."""
@@ -166,6 +184,9 @@ class GatewayLease(msgspec.Struct, frozen=True):
     version: str
     pid: int = 0
     settings: dict[str, str] = {}  # digests of those that must be the same for all: config/digests.py
+    unreached: tuple[str, ...] = ()  # names of nodes that do not answer this process, though they have a lease
+    unreached_why: str = ""  # what becomes of a call to the first of them
+    clock_ms: int = 0  # its clock minus the median of those of the nodes
 
 
 def who_died(known: Iterable[GatewayLease], alive: Iterable[GatewayLease]) -> list[GatewayLease]:
@@ -174,6 +195,8 @@ def who_died(known: Iterable[GatewayLease], alive: Iterable[GatewayLease]) -> li
     return [lease for lease in known if lease.name not in names]
 
 
+encode_identity = msgspec.json.Encoder().encode
+decode_identity = msgspec.json.Decoder(ClusterIdentity).decode
 encode_map = msgspec.msgpack.Encoder().encode
 decode_map = msgpack_decoder(ClusterMap, "the cluster map", known=1)
 encode_lease = msgspec.msgpack.Encoder().encode

@@ -123,6 +123,10 @@ class PreconditionFailed(Conflict):
     pass
 
 
+class Superseded(Conflict):
+    """The object is another one than that which was looked at."""
+
+
 class BucketAlreadyExists(Conflict):
     pass
 

@@ -28,18 +28,3 @@ class Histogram(msgspec.Struct):
         """The values of another process, with the same bounds."""
         self.counts = [a + b for a, b in zip(self.counts, other.counts, strict=True)]
         self.total += other.total
-
-    @property
-    def count(self) -> int:
-        return sum(self.counts)
-
-    def quantile(self, share: float) -> float:
-        """An upper bound of it: the bound of the place where it lies; infinity above the last, 0 with no value."""
-        left = share * self.count
-        if left <= 0:
-            return 0.0
-        for bound, count in zip((*self.bounds, float("inf")), self.counts, strict=True):
-            left -= count
-            if left <= 0:
-                return bound
-        return float("inf")

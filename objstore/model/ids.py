@@ -7,7 +7,6 @@ from typing import NewType
 NodeId = NewType("NodeId", str)  # 16 hex digits, made once per data folder; a lost disk means a new one
 BlobId = NewType("BlobId", bytes)  # 16 bytes, UUIDv7: one immutable run of bytes (an object body or a part)
 BucketId = NewType("BucketId", bytes)  # 16 bytes, UUIDv7: a re-created bucket is another one
-OpId = NewType("OpId", bytes)  # 16 random bytes: one client operation, the same over all its retries
 
 SYSTEM_BUCKET = BucketId(bytes(16))  # holds one register per bucket name
 

@@ -39,7 +39,7 @@ PARTITION_BITS_MAX = 16
 OPS_KEPT_MAX = 128  # results of recent operations in a register, for retries
 OPS_KEPT_MS = 60_000  # ... and how long (by ballot clock); pruning is safe at any value, see register/DESIGN.md
 
-OPERATION_TIMEOUT_S = 5.0  # P2: without a quorum the answer is a 503 within this
+OPERATION_TIMEOUT_S = 5.0  # without a quorum the answer is a 503 within this
 RPC_TIMEOUT_S = 4.0
 CONNECT_TIMEOUT_S = 1.0
 

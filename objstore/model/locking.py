@@ -5,7 +5,6 @@ A bucket that has a `BucketLock` has it for ever, and stays versioned: what is l
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 
 import msgspec
@@ -14,9 +13,6 @@ from objstore.model.errors import ObjectLocked
 from objstore.model.records import Lock
 
 GOVERNANCE, COMPLIANCE = "GOVERNANCE", "COMPLIANCE"
-CONFIG_NAME = "object-lock"  # in BucketState.config
-
-_decoder: msgspec.msgpack.Decoder[BucketLock]
 
 
 class BucketLock(msgspec.Struct, frozen=True, array_like=True):
@@ -27,18 +23,8 @@ class BucketLock(msgspec.Struct, frozen=True, array_like=True):
     years: int = 0
 
 
-_decoder = msgspec.msgpack.Decoder(BucketLock)
-
-
-def lock_of(config: Mapping[str, bytes]) -> BucketLock | None:
-    """None: this bucket knows no locks."""
-    raw = config.get(CONFIG_NAME)
-    return _decoder.decode(raw) if raw is not None else None
-
-
-def with_default(lock: Lock, config: Mapping[str, bytes], now_ms: int) -> Lock:
-    """The lock of a new version of a bucket."""
-    bucket = lock_of(config)
+def with_default(lock: Lock, bucket: BucketLock | None, now_ms: int) -> Lock:
+    """The lock of a new version. `bucket`: None if its bucket knows no locks."""
     if lock.mode or bucket is None or not bucket.mode:
         return lock
     return msgspec.structs.replace(lock, mode=bucket.mode, until_ms=_end(bucket, now_ms))

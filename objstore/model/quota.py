@@ -73,7 +73,3 @@ class Spending:
         for _, need in self._slots:
             total = total.plus(need)
         return total
-
-    @property
-    def is_empty(self) -> bool:
-        return not self._slots

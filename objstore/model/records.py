@@ -28,7 +28,7 @@ class Space(IntEnum):
 
 
 class RegisterKey(NamedTuple):
-    """`shard_by` is hashed to choose the metadata shard; `name` orders the register within it."""
+    """`name` orders the registers of one bucket and space."""
 
     bucket: BucketId
     space: Space
@@ -74,7 +74,7 @@ ABSENT = Value(b"", b"", b"")
 class OpRecord(msgspec.Struct, frozen=True, array_like=True):
     """A retry of the same operation finds its result here instead of applying twice."""
 
-    op: bytes  # OpId
+    op: bytes  # 16 random bytes: one operation of a client, the same over all its retries
     ballot_time: int  # when it was applied; the value's own ballot may be older (INV-27, INV-28)
     result: bytes  # msgpack of the operation's result
 
@@ -161,6 +161,7 @@ class Leaving(msgspec.Struct, frozen=True, array_like=True):
     version: bytes  # its version_id
     events: tuple[Event, ...] = ()  # of its removal
     migration: bytes = b""  # as `KeyState.gone`, once nothing is left
+    bucket: str = ""  # the name of the bucket
 
 
 class Arrived(msgspec.Struct, frozen=True, array_like=True):
@@ -191,7 +192,7 @@ class KeyState(msgspec.Struct, frozen=True, array_like=True):
     retired: tuple[Retired, ...] = ()
     attempts: tuple[Attempt, ...] = ()  # completions of uploads that are not settled yet
     events: tuple[Event, ...] = ()  # writes of which somebody has still to be told, oldest first
-    gone: bytes = b""  # id of the migration during which all versions were deleted: its origin is not asked
+    gone: bytes = b""  # migration during which all versions were deleted: its origin is not asked; or mark of a copy
     moves: Moves | None = None  # None: none
 
 

@@ -130,7 +130,7 @@ class Returning(msgspec.Struct, frozen=True):
     """Deleted and replaced data that still take space, as reads that began before may need them."""
 
     bytes: int = 0  # as clients wrote them
-    until_ms: int = 0  # by when all of it may go; 0: it does not go now, as repair is paused or deletions are limited
+    until_ms: int = 0  # by when all of it may go; 0: it does not go now, as metadata are being recovered
 
 
 class Survey(msgspec.Struct, frozen=True):
@@ -156,6 +156,12 @@ class Survey(msgspec.Struct, frozen=True):
     lifecycle: LifecycleProgress | None = None  # None: not known
     returning: Returning = Returning()
     format: int = 1
+    ahead_ms: int = 0  # all times here are by a clock that is so much ahead of the nodes'; known to who reads: `as_led`
+
+    @property
+    def looked_ms(self) -> int:
+        """`as_of_ms` by the clocks of the nodes."""
+        return self.as_of_ms - self.ahead_ms
 
 
 def leader_of(leader: str, repairers: Sequence[GatewayLease]) -> GatewayLease | None:
@@ -165,6 +171,9 @@ def leader_of(leader: str, repairers: Sequence[GatewayLease]) -> GatewayLease | 
 
 def as_led(survey: Survey, leader: str, repairers: Sequence[GatewayLease]) -> Survey:
     """The survey as it holds now: what a repairer said that is gone is how far it was; its rate and ETA are over."""
+    ahead_ms = next((one.clock_ms for one in repairers if one.name == survey.leader), 0)
+    if ahead_ms != survey.ahead_ms:
+        survey = msgspec.structs.replace(survey, ahead_ms=ahead_ms)
     repair, leads = survey.repair, leader_of(leader, repairers)
     if repair.state not in ("running", "throttled"):
         return survey

@@ -2,13 +2,15 @@
 
 service        one handler per message; open_node puts everything together
 identity       which node this data folder is; rebuild: the fragment index from the volumes alone
+               salvage: reading them, and old journals, where the medium does not give everything
 registers      the acceptor side of the key registers; register_rows, register_pages: rows and pages of them
                register_changes: what a change makes of rows, journal and counters; recent: those used lately, in memory
 fragments      keep, read, verify, delete; stored: checking where it lies; puts: what arrives whole, streams: in pieces
 index          rows that say where a fragment is; claims: changes of one fragment follow each other
+               fragment_rows: reading and changing them, while some wait behind the journal
 sealed         the key-value store, believed only after it verified; damage: one that did not is set aside
 volumes        append-only files and their space; space: who may still use it; budget: bytes at work at once
-commit         group commit: one sync per volume and of the journal per batch; rows of registers may follow later
+commit         group commit: one sync per volume and of the journal per batch; rows may follow later
 pace           whether work is quick enough for the event loop, by how long it took before
 journal        every accepted value in plain files too; journal_format: their bytes; compaction: old files go
 lost           the journals of former lives of a node that lost its index, for recovery

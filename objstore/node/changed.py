@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from objstore.register.board import post
 from objstore.register.copies import COUNT_BITS, LIFE_BITS
 
 KEPT: Final = 4096  # keys at least; who asks for more has to read anew
@@ -20,9 +21,16 @@ class Changed:
     def __init__(self, life: int) -> None:
         self.mark = (life % (1 << LIFE_BITS)) << COUNT_BITS | 1
         self._keys: list[bytes] = []  # of the last changes, up to `mark`
+        self._board: memoryview | None = None
+
+    def show_on(self, board: memoryview) -> None:
+        """From now on every change is on this new board too (INV-29)."""
+        self._board = board
+        self._post(None)
 
     def add(self, key: bytes) -> None:
         self.mark += 1
+        self._post(key)
         self._keys.append(key)
         if len(self._keys) > 2 * KEPT:
             del self._keys[:KEPT]
@@ -30,7 +38,12 @@ class Changed:
     def forget(self) -> None:
         """All registers may have changed, or nobody is to be told of some any more."""
         self.mark += 1
+        self._post(None)
         self._keys.clear()
+
+    def _post(self, key: bytes | None) -> None:
+        if self._board is not None:
+            post(self._board, self.mark, key)
 
     def since(self, mark: int) -> list[bytes] | None:
         """The keys of the changes after `mark`, in their order; None: not known any more."""

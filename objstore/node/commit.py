@@ -4,19 +4,21 @@ Whoever has changes queues them and waits; a single background task takes everyt
 durable, then the journal, then commits all rows at once, while newcomers queue behind it. Order is the order of
 `submit`, in the journal too, so a later entry may build on an earlier one that is not durable yet.
 
-Entries that are `light` (what registers promise and accept: most of what a node writes) are told in the journal so
-that their rows can be made again from it. A batch of these alone is durable with the sync of the journal. Its rows
-wait in memory, where `ahead` shows them, for the next batch that is not light, or for FLUSH_S: then they follow in one
-commit, which takes long, and light batches go on beside it. Only one writes rows at a time: a batch that has to, waits
-until these have followed. Whoever walks over tables calls `flush` before.
+Entries that are `light` (what registers promise and accept, new fragments: most of what a node writes) are told in
+the journal so that their rows can be made again from it. A batch of these alone is durable with the sync of the
+journal. Its rows wait in memory, where `ahead` shows them, for the next batch that is not light, or for FLUSH_S: then
+they follow in one commit, which takes long, and light batches go on beside it. Only one writes rows at a time: a batch
+that has to, waits until these have followed. Whoever walks over tables calls `flush` before, or reads `laid_over`.
 
-Where the disk syncs quickly batches of light entries are stored on the event loop (`objstore.node.pace`), and gather
-meanwhile.
+Where the disk syncs quickly small batches of light entries are stored on the event loop (`objstore.node.pace`),
+and gather meanwhile.
 
 Failure rules
 - A full volume fails the entries that wrote to it, and only them.
 - A full index or journal fails the whole batch *and everything queued behind it*: those may have been decided on
   rows that now never come. Nothing of them is stored; what the journal has of them is cut off before anyone hears.
+- Rows that wait and find no room hold up nobody who needs none: light entries and urgent ones go on in batches of their
+  own, without them.
 - Any other error of the disk is final (an fsync that failed once says nothing about the pages it dropped): every
   entry fails, all later ones are refused, and `on_fatal` is told so that the process ends.
 
@@ -54,6 +56,7 @@ QUEUE_BYTES_MAX = 32 * 1024 * 1024
 FLUSH_S = 5.0  # rows wait so long, or until they are FLUSH_BYTES: the more follow together, the fewer pages they change
 FLUSH_BYTES = 4 * 1024 * 1024
 AHEAD_BYTES_MAX = 2 * FLUSH_BYTES  # what is read again at a start; then batches wait until rows have followed
+SMALL_BYTES = 2 * 1024 * 1024  # on their way into volumes: more are never synced on the event loop
 
 SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)  # of the process or the machine: they pass
 
@@ -90,6 +93,7 @@ class _Entry(msgspec.Struct, eq=False):
     volumes: Sequence[int]
     plan: Plan | None
     light: bool
+    urgent: bool
     settled: Settled | None
     done: asyncio.Future[None]
     weight: int
@@ -103,7 +107,7 @@ class _Stored(NamedTuple):
 
 
 class GroupCommit:
-    """`pace`: of batches that are light."""
+    """`pace`: of batches that are light and small."""
 
     def __init__(
         self, kv: KV, volumes: Volumes, journal: Journal, on_fatal: Callable[[Fatal], None], pace: Pace
@@ -122,11 +126,26 @@ class GroupCommit:
         self._ahead_bytes = 0
         self._flushing: asyncio.TimerHandle | None = None
         self._following: asyncio.Task[None] | None = None  # rows that waited are on their way into the store
-        self._is_short = False  # the index had no room for them
+        self.is_short = False  # the index had no room for them
         self._is_waiting = False  # rows of the batch that was taken will wait
         self.batches = 0
         self.times = SyncTimes()
         self.fatal: Fatal | None = None
+
+    def catch_up(self, rows: Sequence[Write]) -> None:
+        """Blocking, once, at start: rows that only the journal had. Without room for them in the index they wait on."""
+        try:
+            self._kv.commit([*rows, self._journal.end_row])
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            self._ahead = {(table, key): row for table, key, row in rows}
+            self._ahead_bytes, self.is_short = _size(self._ahead), True
+
+    def store_all(self, writes: Sequence[Write]) -> None:
+        """Blocking, at start: the rows that wait since `catch_up`, and then these."""
+        self._kv.commit([*_writes(self._ahead), *writes, self._journal.end_row])
+        self._ahead, self._ahead_bytes, self.is_short = {}, 0, False
 
     def submit(
         self,
@@ -136,14 +155,15 @@ class GroupCommit:
         volumes: Sequence[int] = (),
         plan: Plan | None = None,
         light: bool | None = None,
+        urgent: bool = False,
         settled: Settled | None = None,
     ) -> asyncio.Future[None]:
         """Queue, and get a future for "durable". Raises when nothing was queued (`settled` is then not called).
 
         No writes: done as soon as everything submitted before is. `records` tell in the journal what `writes` do to
-        registers. `plan` makes both when its turn comes, in an executor, alone in its batch, with all earlier entries
+        the store. `plan` makes both when its turn comes, in an executor, alone in its batch, with all earlier entries
         committed, and their rows. `light`: the rows can be made from the records; so it is where there is nothing to
-        commit.
+        commit. `urgent`: it gives space back or says what is damaged, and has nothing to do with rows that wait.
         """
         if self.fatal is not None:
             raise self.refusal()
@@ -155,7 +175,7 @@ class GroupCommit:
         loop = asyncio.get_running_loop()
         if light is None:
             light = not (writes or volumes or plan)
-        entry = _Entry(writes, records, volumes, plan, light, settled, loop.create_future(), weight)
+        entry = _Entry(writes, records, volumes, plan, light, urgent, settled, loop.create_future(), weight)
         self._queue.append(entry)
         self._queued_bytes += weight
         if self._task is None and self._begin is None:
@@ -173,13 +193,17 @@ class GroupCommit:
     async def followed(self, *, or_laid_over: bool = True) -> Scans:
         """The store, with the rows of everything that was submitted before; where these find no room in it, laid over
         it if that will do: lists go on while a disk is full."""
+        is_short = or_laid_over and self.is_short
         try:
-            await self.flush()
+            await (self.submit() if is_short else self.flush())
         except InsufficientStorage:
             if not or_laid_over:
                 raise
-            return Overlaid(self._kv, dict(self._ahead))
-        return self._kv
+            is_short = True
+        return self.laid_over() if is_short else self._kv
+
+    def laid_over(self) -> Scans:
+        return Overlaid(self._kv, dict(self._ahead)) if self._ahead else self._kv
 
     @property
     def ahead(self) -> Ahead:
@@ -241,11 +265,11 @@ class GroupCommit:
                 await asyncio.get_running_loop().run_in_executor(None, lambda: self._kv.commit([*_writes(rows), end]))
             except OSError as error:
                 refusal = self.failed(error)
-                if not self._is_short:
-                    logger.warning("Rows of registers stay in the journal until the index takes them: %s", refusal)
-                self._is_short = True
+                if not self.is_short:
+                    logger.warning("Rows stay in the journal until the index takes them: %s", refusal)
+                self.is_short = True
                 return
-            self._is_short = False
+            self.is_short = False
             newer = {at: row for at, row in self._ahead.items() if at not in rows or row is not rows[at]}
             self._ahead, self._ahead_bytes = newer, _size(newer)
         except Exception as error:  # noqa: BLE001  it is logged there
@@ -256,7 +280,7 @@ class GroupCommit:
     def _begin_now(self) -> None:
         self._begin = None
         try:
-            while self._queue and self._pace.is_quick and self._may_wait(self._queue):
+            while self._queue and self._pace.is_quick and self._may_wait(self._queue) and self._is_small(self._queue):
                 self._take()
                 self._commit_inline()
         except Exception as error:  # noqa: BLE001  it is logged there
@@ -269,6 +293,10 @@ class GroupCommit:
         if self._journal.is_full or not self._journal.may_lead or self._ahead_bytes > AHEAD_BYTES_MAX:
             return False
         return all([entry.light for entry in entries])
+
+    def _is_small(self, entries: Iterable[_Entry]) -> bool:
+        """Whether little has to be synced for these. That of a volume takes along all that others write there."""
+        return self._volumes.reserved_bytes <= SMALL_BYTES or not any([entry.volumes for entry in entries])
 
     async def _run(self) -> None:
         try:
@@ -296,6 +324,8 @@ class GroupCommit:
                 return
             if self._batch and self._following is not None and not entry.light:
                 return
+            if self._batch and self.is_short and _way(entry) != _way(self._batch[0]):
+                return
             self._batch.append(self._queue.popleft())
             self._queued_bytes -= entry.weight
             writes += len(entry.writes)
@@ -307,10 +337,9 @@ class GroupCommit:
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
-            numbers = sorted({number for entry in self._batch for number in entry.volumes})
-            syncers = {number: self._volumes.syncer(number) for number in numbers}
-            stored = await loop.run_in_executor(None, self._storing(syncers))
+            stored = await loop.run_in_executor(None, self._storing())
         except OSError as error:
+            self.is_short |= error.errno == errno.ENOSPC and bool(self._ahead)
             self._fail_all(self.failed(error))
             return
         self._settle_batch(stored, loop.time(), loop.time() - began)
@@ -318,7 +347,7 @@ class GroupCommit:
     def _commit_inline(self) -> None:
         began = self._pace.now()
         try:
-            stored = self._storing({})()
+            stored = self._storing()()
         except OSError as error:
             self._fail_all(self.failed(error))
             return
@@ -333,27 +362,40 @@ class GroupCommit:
             for table, key, row in stored.waiting:
                 self._ahead[table, key] = row
             self._ahead_bytes += sum([entry.weight for entry in self._batch])
-            if self._ahead_bytes > FLUSH_BYTES and not self._is_short:  # else it is tried again by the timer alone
+            if self._ahead_bytes > FLUSH_BYTES and not self.is_short:  # else it is tried again by the timer alone
                 self._end_flushing()
                 self._flush_now()
             self._flush_soon()
         elif stored.indexed:
             self._ahead.clear()
             self._ahead_bytes = 0
-            self._is_short = False
+            self.is_short = False
             self._end_flushing()
         while self._batch:
             entry = self._batch.popleft()
             lost = [stored.full[number] for number in entry.volumes if number in stored.full]
             _settle(entry, self.failed(lost[0]) if lost else None)
 
-    def _storing(self, syncers: Mapping[int, Callable[[], None]]) -> Callable[[], _Stored]:
-        """The job that stores the batch. Whether its rows wait, and whether it begins a file, is decided here."""
+    def _storing(self) -> Callable[[], _Stored]:
+        """The job that stores the batch. Whether its rows wait, or go `alone`, without those that do, and whether it
+        begins a file, is decided here."""
         waits = self._is_waiting = self._may_wait(self._batch)
-        return partial(self._store, list(self._batch), syncers, waits=waits, anew=self._journal.is_full)
+        alone = self.is_short and self._batch[0].urgent  # and so do all others of it
+        numbers = sorted({number for entry in self._batch for number in entry.volumes})
+        syncers = {number: self._volumes.syncer(number) for number in numbers}
+        timed = self._is_small(self._batch)
+        how = partial(self._store, waits=waits, alone=alone, anew=self._journal.is_full, timed=timed)
+        return partial(how, list(self._batch), syncers)
 
     def _store(
-        self, batch: Sequence[_Entry], syncers: Mapping[int, Callable[[], None]], *, waits: bool, anew: bool
+        self,
+        batch: Sequence[_Entry],
+        syncers: Mapping[int, Callable[[], None]],
+        *,
+        waits: bool,
+        alone: bool,
+        anew: bool,
+        timed: bool,
     ) -> _Stored:
         """Blocking."""
         began = self._pace.now()
@@ -377,18 +419,19 @@ class GroupCommit:
                 change = entry.plan() if entry.plan else entry
                 writes.extend(change.writes)
                 records.extend(change.records)
-        ahead = [] if indexed or waits else _writes(self._ahead)
+        ahead = [] if indexed or waits or alone else _writes(self._ahead)
         if not records:
             assert not (waits and writes), "INV-12: rows without records"
             if writes or ahead:
                 self._kv.commit([*ahead, *writes, *([journal.end_row] if ahead else [])])
-                indexed = True
+                indexed = not alone
             return _Stored(full, None, indexed)
         appended = journal.prepare(records, anew=anew)
         try:
             journal.append(appended)
             if waits:
-                self._pace.note(began)
+                if timed:
+                    self._pace.note(began)
                 return _Stored(full, appended, indexed, writes)
             self._kv.commit([*ahead, *writes, appended.row, *([] if journal.may_lead else [journal.ahead_row()])])
             journal.may_lead = True
@@ -412,6 +455,10 @@ class GroupCommit:
             _settle(self._batch.popleft(), error)
         while self._queue:
             _settle(self._queue.popleft(), error)
+
+
+def _way(entry: _Entry) -> tuple[bool, bool]:
+    return entry.light, entry.urgent
 
 
 def _writes(rows: Ahead) -> list[Write]:

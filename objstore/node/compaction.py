@@ -54,16 +54,27 @@ class _Rewrite:
     """How far the rows are written again."""
 
     begin: int  # number of the first file that holds them
-    at: bytes | None = None  # next row; None: not even fences and floors are written
-    following: bytes | None = b""  # `at` of the next step; None: there are no more rows
+    is_begun: bool = False  # fences and floors are written
+    at: bytes | None = b""  # next row; None: there are no more
+    following: bytes | None = None  # `at` once the step that was planned last is durable
 
 
 class Compactor:
-    def __init__(self, kv: KV, journal: Journal, commits: GroupCommit, live_bytes: Callable[[], int]) -> None:
+    """`live_bytes`: of what still counts in the journal. `is_full`: whether there is little room on the node."""
+
+    def __init__(
+        self,
+        kv: KV,
+        journal: Journal,
+        commits: GroupCommit,
+        live_bytes: Callable[[], int],
+        is_full: Callable[[], bool],
+    ) -> None:
         self._kv = kv
         self._journal = journal
         self._commits = commits
         self._live_bytes = live_bytes
+        self._is_full = is_full
         self._move: _Move | None = None
         self._rewrite: _Rewrite | None = None
         self._stopping = asyncio.Event()
@@ -71,8 +82,10 @@ class Compactor:
 
     @property
     def is_due(self) -> bool:
-        journal = self._journal
-        return journal.incomplete or journal.size_bytes > 2 * self._live_bytes() + journal.file_bytes
+        """The more garbage there may be, the less is written again: half of the journal, or a fifth on a full node."""
+        journal, live = self._journal, self._live_bytes()
+        garbage = journal.size_bytes - journal.file_bytes - live
+        return journal.incomplete or garbage > live or (garbage > live // 4 and self._is_full())
 
     def start(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self._run())
@@ -160,7 +173,7 @@ class Compactor:
         moved = looked = 0
         for found in form.walk(file.pread, size, salt, move.damage):
             record = form.decode(found.record)
-            if isinstance(record, form.Promise | form.Synced):
+            if isinstance(record, form.Passing):
                 continue  # the rows of an old file are in the index, promises too
             tag = record.tag if isinstance(record, (Value, Drop, Fence)) else 0
             move.tags[record.partition] = max(move.tags.get(record.partition, 0), tag)
@@ -181,9 +194,11 @@ class Compactor:
         records = [form.encode_fence(partition, tag) for partition, tag in sorted(move.tags.items())]
         floors = [(partition, rows.read_floor(self._kv, partition)) for partition in sorted(move.tags)]
         records += [form.encode_floor(partition, floor) for partition, floor in floors if floor != NONE]
-        if not records:  # of promises alone; and it may be the newest file, which goes when the next one is begun
-            records = [form.encode_fence(0, rows.read_fence(self._kv, 0))]
-        return Planned([self._journal.first_row(move.number + 1)], records)
+        return Planned([self._journal.first_row(move.number + 1)], self._or_any(records))
+
+    def _or_any(self, records: list[bytes]) -> list[bytes]:
+        """Of promises alone there are none; but the newest file may go, and only a record begins the next one."""
+        return records or [form.encode_fence(0, rows.read_fence(self._kv, 0))]
 
     def _is_current(self, value: Value) -> bool:
         place = rows.place_of(value.partition, value.key)
@@ -201,8 +216,11 @@ class Compactor:
         if rewrite is None:
             rewrite = self._rewrite = _Rewrite(self._journal.number + 1)
             self._journal.close_file()
-        while rewrite.following is not None:
-            await self._commits.submit(plan=partial(self._plan_rows, rewrite))
+        if not rewrite.is_begun:
+            await self._commits.submit(plan=self._plan_state)
+            rewrite.is_begun = True
+        while rewrite.at is not None:
+            await self._commits.submit(plan=partial(self._plan_rows, rewrite, rewrite.at))
             rewrite.at = rewrite.following
             if self._stopping.is_set():
                 return
@@ -212,15 +230,16 @@ class Compactor:
         await self._drop_before(rewrite.begin)
         logger.info("The record journal is complete again")
 
-    def _plan_rows(self, rewrite: _Rewrite) -> Planned:
-        if rewrite.at is None:
-            state = [form.encode_fence(partition, tag) for partition, tag in rows.fences(self._kv)]
-            state += [form.encode_floor(partition, floor) for partition, floor in rows.floors(self._kv)]
-            return Planned((), state)
+    def _plan_state(self) -> Planned:
+        state = [form.encode_fence(partition, tag) for partition, tag in rows.fences(self._kv)]
+        state += [form.encode_floor(partition, floor) for partition, floor in rows.floors(self._kv)]
+        return Planned((), self._or_any(state))
+
+    def _plan_rows(self, rewrite: _Rewrite, at: bytes) -> Planned:
         rewrite.following = None
         records: list[bytes] = []
         size = 0
-        for key, raw in rows_of(self._kv, rows.REG, rewrite.at):
+        for key, raw in rows_of(self._kv, rows.REG, at):
             if size >= STEP_BYTES:
                 rewrite.following = key
                 break
@@ -236,6 +255,5 @@ class Compactor:
         return Planned((), records)
 
     async def _drop_before(self, number: int) -> None:
-        loop = asyncio.get_running_loop()
-        freed = await loop.run_in_executor(None, self._journal.remove_before, number)
-        self._journal.removed(number, freed)
+        self._journal.begin_at(number)
+        await asyncio.get_running_loop().run_in_executor(None, self._journal.remove_old)

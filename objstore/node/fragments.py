@@ -5,7 +5,7 @@ goes with one commit, and its space is given back afterwards. Between request an
 request, then to the `settled` call of the commit, so a cancelled request leaks nothing.
 
 Changes of one fragment follow each other (`objstore.node.claims`); different fragments never wait for each other.
-What a read returns is not verified: the reader does that (P4).
+What a read returns is not verified: the reader does that (INV-10).
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ from objstore.node.budget import PayloadBudget
 from objstore.node.claims import Claim, Claims
 from objstore.node.commit import SHORTAGES, GroupCommit, shortage
 from objstore.node.fragment_changes import FragmentChanges
+from objstore.node.fragment_rows import FragmentRows
 from objstore.node.index import FRAGMENT_BYTES, Held, StoredCopy
-from objstore.node.quarantine import Bounds, Copy, overdue
+from objstore.node.quarantine import Bounds, overdue
 from objstore.node.space import Space
 from objstore.node.stored import AS_IT_IS, READ_BYTES, Damage, How, find_damage
 from objstore.node.toll import Toll
@@ -83,9 +84,9 @@ class FragmentStore:
         partitions: int,
         life: int,
     ) -> None:
-        self._kv = kv
         self._volumes = volumes
         self._commits = commits
+        self._rows = FragmentRows(kv, commits, space)
         self._clock = clock
         self._cluster_id = cluster_id
         self._trims = TrimFence(kv, commits)
@@ -104,24 +105,25 @@ class FragmentStore:
         Fragments whose volume is gone or cut short go to quarantine first, so that nobody counts on them.
         """
         self._trims.recover()
+        self._rows.recover()
         sizes = self._volumes.sizes()
 
         def is_lost(extent: Extent) -> bool:
             return is_beyond(extent, sizes.get(extent.volume))
 
-        if any(is_lost(extent) for extent in index.extents(self._kv)):
+        if any(is_lost(extent) for extent in index.extents(self._rows.whole())):
             lost = 0
-            strays = index.strays(self._kv, is_lost)
+            strays = index.strays(self._rows.whole(), is_lost)
             while batch := list(islice(strays, LOST_BATCH)):
-                self._kv.commit(self._losing(batch, sizes))
+                self._rows.remove_now(self._losing(batch, sizes))
                 for stray in batch:
                     if stray.table == index.FRAG:
                         self.changes.went(stray.held.partition, stray.fragment)
                         lost += 1
             logger.error("%d fragments lay in volumes that are gone or cut short, and are now in quarantine", lost)
-        self.count = sum(1 for _ in index.rows_of(self._kv, index.FRAG))
-        self.toll.recover(self._kv)
-        self._volumes.recover(index.extents(self._kv))
+        self.count = sum(1 for _ in index.rows_of(self._rows.whole(), index.FRAG))
+        self.toll.recover(self._rows.whole())
+        self._volumes.recover(index.extents(self._rows.whole()))
 
     # --- adding --------------------------------------------------------------------------------------------
 
@@ -142,11 +144,11 @@ class FragmentStore:
             raise Corrupt(f"the envelope should have {expected} bytes by its header, but {length} were announced")
 
     def has(self, fragment: bytes) -> bool:
-        return index.find(self._kv, fragment) is not None
+        return self._rows.find(fragment) is not None
 
     async def examine(self, fragment: bytes, length: int) -> Before:
         """What is stored under that id, and whether it makes a new envelope of that length needless."""
-        held = index.find(self._kv, fragment)
+        held = self._rows.find(fragment)
         if held is None:
             return NOTHING
         if held.extent.length != length:
@@ -179,13 +181,15 @@ class FragmentStore:
             elif before.damage is None:
                 self._give_back([old.extent], kept=True)
 
-        done = self._commits.submit(writes, volumes=(held.extent.volume,), settled=settled)
+        done = self._rows.add(writes, held.extent.volume, settled)
         claim.hand_over()
         return done
 
     def abandon(self, extent: Extent) -> None:
-        """Free an extent that was reserved and never became visible."""
-        self._give_back([extent], kept=False)
+        """Free an extent that was reserved and never became visible. After a failure of the disk only the next start
+        knows whether it did."""
+        if self._commits.fatal is None:
+            self._give_back([extent], kept=False)
 
     def reserve(self, length: int, *, backfill: bool = False) -> Extent:
         self.space.need_for_fragment(length, backfill=backfill)
@@ -260,12 +264,13 @@ class FragmentStore:
     async def locate(self, request: FragLocate, payload: Buffer) -> _Answer:
         if request.segment >= 1 << 32:
             raise InvalidRequest(f"segment {request.segment} is not a segment number")
-        return FragLocated(index.shards_of(self._kv, request.blob, request.segment)), b""
+        segment = request.blob + request.segment.to_bytes(4, "big")
+        return FragLocated(index.shards_of(self._rows.of_segments([segment]), segment)), b""
 
     async def list(self, request: FragList, payload: Buffer) -> _Answer:
         self.check_partition(request.partition)
         found, lengths, more = await asyncio.get_running_loop().run_in_executor(
-            None, lambda: index.list_partition(self._kv, request.partition, request.after, request.limit)
+            None, index.list_partition, self._rows.whole(), request.partition, request.after, request.limit
         )
         return FragListed(b"".join(found), lengths, more), b""
 
@@ -277,7 +282,8 @@ class FragmentStore:
     def lengths_after(self, fragment: bytes, limit: int) -> Sequence[tuple[bytes, int]]:
         """(id, bytes) of fragments behind one, in order."""
         start = fragment + b"\x00" if fragment else b""
-        return [(key, index.unpack(row).extent.length) for key, row in self._kv.scan(index.FRAG, start, limit=limit)]
+        rows = self._rows.whole().scan(index.FRAG, start, limit=limit)
+        return [(key, index.unpack(row).extent.length) for key, row in rows]
 
     async def check(self, fragment: bytes) -> None:
         """Read it back. Raises Corrupt if it is damaged, and then it is in quarantine; NotFound if it is not here."""
@@ -294,7 +300,7 @@ class FragmentStore:
             return damage
 
     def _find(self, fragment: bytes) -> Held:
-        held = index.find(self._kv, fragment)
+        held = self._rows.find(fragment)
         if held is None:
             raise NotFound(f"{_name(fragment)} is not on this node")
         return held
@@ -313,13 +319,17 @@ class FragmentStore:
 
     async def _damage(self, fragment: bytes, held: Held, how: How = AS_IT_IS) -> Damage | None:
         """Why the stored envelope is not what it should be; None: it is sound."""
+
+        def look() -> Damage | None:
+            file = self._volumes.look_up(held.extent.volume)
+            return find_damage(file, held.extent, held.header_length, fragment, self._cluster_id, how)
+
         try:
-            file = self._volumes.file(held.extent.volume)
-            return await asyncio.get_running_loop().run_in_executor(
-                None, lambda: find_damage(file, held.extent, held.header_length, fragment, self._cluster_id, how)
-            )
+            return await asyncio.get_running_loop().run_in_executor(None, look)
         except FileNotFoundError:
-            return Damage("missing", f"{volume_path(held.extent.volume)} is gone")
+            number = held.extent.volume  # nothing more goes into it; `quarantine_lost` sees to the rest of what it had
+            self._lost |= self._volumes.close_lost({number: self._volumes.expected().get(number, 0)}, {})
+            return Damage("missing", f"{volume_path(number)} is gone")
         except OSError as error:
             if error.errno in SHORTAGES:
                 raise shortage(error) from error
@@ -334,9 +344,12 @@ class FragmentStore:
         raw = request.fragments
         if len(raw) % FRAGMENT_BYTES:
             raise InvalidRequest(f"{type(request).__name__}: a fragment id has 21 bytes")
-        fragments = sorted({raw[at : at + FRAGMENT_BYTES] for at in range(0, len(raw), FRAGMENT_BYTES)})
-        for start in range(0, len(fragments), DELETE_BATCH):
-            await self._delete(partition, fragments[start : start + DELETE_BATCH], epoch)
+        fragments = {raw[at : at + FRAGMENT_BYTES] for at in range(0, len(raw), FRAGMENT_BYTES)}
+        # Those whose rows wait need room in the journal: others go first, which makes some.
+        waiting = set(filter(self._rows.is_waiting, fragments))
+        for group in (sorted(fragments - waiting), sorted(waiting)):
+            for start in range(0, len(group), DELETE_BATCH):
+                await self._delete(partition, group[start : start + DELETE_BATCH], epoch)
         return Ok(), b""
 
     async def _delete(self, partition: int | None, fragments: Sequence[bytes], epoch: int) -> None:
@@ -344,7 +357,8 @@ class FragmentStore:
         async with self.claims.hold(*fragments) as claim:
             if epoch:
                 self._trims.check(epoch)
-            gone = [copy for copy in index.copies_of(self._kv, fragments) if partition in (None, copy.held.partition)]
+            copies = index.copies_of(self._rows.of_segments(fragments), fragments)
+            gone = [copy for copy in copies if partition in (None, copy.held.partition)]
             if not gone:
                 return
             given_back: list[asyncio.Future[None]] = []
@@ -361,7 +375,7 @@ class FragmentStore:
                     given_back.append(self._give_back(freed, kept=True))
 
             writes = [write for copy in gone for write in index.removal_of(copy)]
-            done = self._commits.submit(writes, settled=settled)
+            done = self._rows.remove(writes, settled)
             claim.hand_over()
             await done
             await asyncio.wait(given_back)
@@ -378,7 +392,7 @@ class FragmentStore:
                 self.changes.went(held.partition, fragment)
 
         writes = index.quarantining(fragment, held, damage.text, now_ms)
-        done = self._commits.submit(writes, settled=settled)
+        done = self._rows.remove(writes, settled)
         claim.hand_over()
         await done
 
@@ -390,18 +404,21 @@ class FragmentStore:
         self._lost |= self._volumes.close_lost(expected, sizes)
         if not self._lost:
             return
-        lost = dict(self._lost)
-        strays = index.strays(self._kv, lambda extent: extent.volume in lost and is_beyond(extent, lost[extent.volume]))
+        lost, self._lost = self._lost, {}  # others may be found meanwhile
+        strays = index.strays(self._rows.whole(), lambda at: at.volume in lost and is_beyond(at, lost[at.volume]))
         before = self.count
-        while batch := await loop.run_in_executor(None, lambda: [*islice(strays, LOST_BATCH)]):
-            await self._quarantine_lost(batch, lost)
-        self._lost.clear()
+        try:
+            while batch := await loop.run_in_executor(None, lambda: [*islice(strays, LOST_BATCH)]):
+                await self._quarantine_lost(batch, lost)
+        except (OSError, ObjstoreError):
+            self._lost = lost | self._lost
+            raise
         logger.error("Fragments of lost volumes are now in quarantine; %d of %d are left", self.count, before)
 
     async def _quarantine_lost(self, strays: Sequence[StoredCopy], sizes: Mapping[int, int | None]) -> None:
         names = sorted({stray.fragment for stray in strays})
         async with self.claims.hold(*names) as claim:
-            current = [stray for stray in strays if self._kv.get(stray.table, stray.key) == stray.row]
+            current = self._rows.unchanged(strays)
             if not current:
                 return
             now_ms = self._clock.wall_ms()
@@ -417,22 +434,22 @@ class FragmentStore:
                         self.changes.went(stray.held.partition, stray.fragment)
                 self._give_back([stray.held.extent for stray in current], kept=True)
 
-            done = self._commits.submit(self._losing(current, sizes), settled=settled)
+            done = self._rows.remove(self._losing(current, sizes), settled)
             claim.hand_over()
             await done
 
     async def purge_quarantine(self, bounds: Bounds) -> None:
         """Periodic: damaged copies that were kept long enough, or are too many, go."""
         now, loop = self._clock.wall_ms(), asyncio.get_running_loop()
-        copies = await loop.run_in_executor(None, lambda: overdue(self._kv, bounds, now))
+        copies = await loop.run_in_executor(None, overdue, self._rows.whole(), bounds, now)
         for start in range(0, len(copies), DELETE_BATCH):
             await self._purge(copies[start : start + DELETE_BATCH])
         if copies:
             logger.warning("%d damaged copies left quarantine for good, the oldest first", len(copies))
 
-    async def _purge(self, copies: Sequence[Copy]) -> None:
+    async def _purge(self, copies: Sequence[StoredCopy]) -> None:
         async with self.claims.hold(*sorted({copy.fragment for copy in copies})) as claim:
-            current = [copy for copy in copies if self._kv.get(index.QUARANTINE, copy.key) == copy.row]
+            current = self._rows.unchanged(copies)
             if not current:
                 return
 
@@ -442,8 +459,8 @@ class FragmentStore:
                     self._give_back([copy.held.extent for copy in current if copy.held.extent.length], kept=True)
 
             self.toll.settle(copy.fragment for copy in current)
-            writes = [write for copy in current for write in index.purging(copy.key, copy.held)]
-            done = self._commits.submit(writes, settled=settled)
+            writes = [write for copy in current for write in index.removal_of(copy)]
+            done = self._rows.remove(writes, settled)
             claim.hand_over()
             await done
 

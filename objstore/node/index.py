@@ -21,6 +21,7 @@ from typing import NamedTuple
 import xxhash
 
 from objstore.model.errors import Corrupt
+from objstore.node.overlaid import NONE_AHEAD, Ahead, row_of
 from objstore.node.volumes import Extent
 from objstore.ports import KV, Scans, Write
 
@@ -77,8 +78,8 @@ def partition_of(fragment: bytes, partitions: int) -> int:
     return xxhash.xxh3_64_intdigest(fragment[:20]) * partitions >> 64
 
 
-def find(kv: KV, fragment: bytes) -> Held | None:
-    row = kv.get(FRAG, fragment)
+def find(kv: KV, fragment: bytes, ahead: Ahead = NONE_AHEAD) -> Held | None:
+    row = row_of(kv, ahead, FRAG, fragment)
     return None if row is None else unpack(row)
 
 
@@ -109,11 +110,7 @@ def losing(stray: StoredCopy, reason: str, now_ms: int) -> list[Write]:
     return [(QUARANTINE, stray.key, pack(bare) + stray.row[_ROW.size :]), _freeing(held.extent)]
 
 
-def purging(row_key: bytes, held: Held) -> list[Write]:
-    return [(QUARANTINE, row_key, None), *([_freeing(held.extent)] if held.extent.length else [])]
-
-
-def copies_of(kv: KV, fragments: Iterable[bytes]) -> Iterator[StoredCopy]:
+def copies_of(kv: Scans, fragments: Iterable[bytes]) -> Iterator[StoredCopy]:
     """All there are of these. One search for each segment and table: most of what is asked for is on other nodes."""
     for segment, shards in groupby(sorted(fragments), key=itemgetter(slice(20))):
         wanted = frozenset(shards)
@@ -124,15 +121,18 @@ def copies_of(kv: KV, fragments: Iterable[bytes]) -> Iterator[StoredCopy]:
 
 
 def removal_of(copy: StoredCopy) -> list[Write]:
-    return removing(copy.key, copy.held) if copy.table == FRAG else purging(copy.key, copy.held)
+    if copy.table == FRAG:
+        return removing(copy.key, copy.held)
+    extent = copy.held.extent
+    return [(QUARANTINE, copy.key, None), *([_freeing(extent)] if extent.length else [])]
 
 
-def shards_of(kv: KV, blob: bytes, segment: int) -> list[int]:
-    prefix = blob + segment.to_bytes(4, "big")
-    return [key[20] for key, _ in kv.scan(FRAG, prefix, successor(prefix))]
+def shards_of(kv: Scans, segment: bytes) -> list[int]:
+    """`segment`: what the ids of its fragments begin with."""
+    return [key[20] for key, _ in kv.scan(FRAG, segment, successor(segment))]
 
 
-def list_partition(kv: KV, partition: int, after: bytes, limit: int) -> tuple[list[bytes], list[int], bool]:
+def list_partition(kv: Scans, partition: int, after: bytes, limit: int) -> tuple[list[bytes], list[int], bool]:
     """Fragments of a partition after one, with their lengths; and whether there are more."""
     prefix = _PARTITION.pack(partition)
     rows = kv.scan(PART, prefix + after + b"\x00" if after else prefix, successor(prefix), limit=limit + 1)
@@ -140,14 +140,14 @@ def list_partition(kv: KV, partition: int, after: bytes, limit: int) -> tuple[li
     return [key[2:] for key, _ in page], [_NUMBER.unpack(value)[0] for _, value in page], len(rows) > limit
 
 
-def extents(kv: KV) -> Iterator[Extent]:
+def extents(kv: Scans) -> Iterator[Extent]:
     """Everything that lives in the volumes, in the order of the medium."""
     for key, value in rows_of(kv, EXTENT):
         volume, offset = _PLACE.unpack(key)
         yield Extent(volume, offset, _NUMBER.unpack(value)[0])
 
 
-def strays(kv: KV, is_lost: Callable[[Extent], bool]) -> Iterator[StoredCopy]:
+def strays(kv: Scans, is_lost: Callable[[Extent], bool]) -> Iterator[StoredCopy]:
     """Everything that lies, in quarantine too, where nothing is left. Looks at every fragment. May be changed while
     it runs."""
     for table in (QUARANTINE, FRAG):  # in this order: what is lost goes from FRAG to QUARANTINE

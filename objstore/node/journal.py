@@ -1,10 +1,11 @@
-"""The record journal: every accepted register value in plain append-only files beside the volumes (P9).
+"""The record journal: every accepted register value in plain append-only files beside the volumes.
 
 The key-value store is what a node works with; the journal is what is left of its registers when the store is lost.
-It is also their write-ahead log (INV-12): records are durable before the rows of their batch are committed, rows may
-follow many batches later (`objstore.node.commit`), and the end up to which they have followed is a row of the same
-commit. At the next start the rows are brought up to what lies beyond that end. A batch whose commit failed is cut off
-before anybody hears of it: an acceptor must not appear to have accepted what it has denied since.
+It is also the write-ahead log of registers and of new fragments (INV-12): records are durable before the rows of their
+batch are committed, rows may follow many batches later (`objstore.node.commit`), and the end up to which they have
+followed is a row of the same commit. At the next start the rows are brought up to what lies beyond that end. A batch
+whose commit failed is cut off before anybody hears of it: an acceptor must not appear to have accepted what it has
+denied since.
 
 Files belong to a life of the node, which ends with the loss of its store: `records/<node id>-<number>.rec`. Those of
 other ids are former lives (`objstore.node.lost`). What the bytes mean is in `objstore.node.journal_format`, how old
@@ -101,7 +102,8 @@ class Journal:
         self._closed = True  # the newest file takes no more batches
         self._end = 0
         self._allocated = 0  # of the newest file: what is behind the end, up to there, are zeros
-        self._old_bytes = 0  # of all files but the newest
+        self._old: dict[int, int] = {}  # bytes of all files that are needed, but of the newest
+        self._old_bytes = 0
         self.first = 1
         self.number = 0  # of the newest file; 0: there is none yet
         self.may_lead = False  # the index knows that files may hold what its rows do not
@@ -130,7 +132,7 @@ class Journal:
         missing = set(range(self.first, self.number + 1)).difference(present)
         for number in present:
             if number not in outside and number != self.number:
-                self._old_bytes += self._size(number)
+                self._grow_old(number, self._size(number))
         if missing:
             self._lament(f"{len(missing)} of its files are gone")
         records: list[Record] = []
@@ -235,7 +237,7 @@ class Journal:
         is_new = batch.number != self.number
         assert batch.start == (0 if is_new else self._end), "INV-12"
         if is_new:
-            self._old_bytes += self._end
+            self._grow_old(self.number, self._end)
             self._closed = False
         self._file, self._salt, self.number, self._end = batch.file, batch.salt, batch.number, batch.end
 
@@ -263,18 +265,21 @@ class Journal:
     def complete_row(self) -> Write:
         return TABLE, _INCOMPLETE, None
 
-    def remove_before(self, number: int) -> int:
-        """Blocking; after `first_row` was committed. Oldest first. Returns the bytes that are free then (`removed`)."""
-        freed = 0
-        for old in [old for old in files_in(self._disk).get(self._node_id, []) if old < number]:
-            freed += self._size(old)
+    def begin_at(self, number: int) -> None:
+        """After `first_row` was committed: older files do not count any more, whether they are still there or not."""
+        self.first = number
+        for old in [old for old in self._old if old < number]:
+            self._old_bytes -= self._old.pop(old)
+
+    def remove_old(self) -> None:
+        """Blocking. Those before the first, oldest first. What fails is made good by the next call, or at a start."""
+        for old in [old for old in files_in(self._disk).get(self._node_id, []) if old < self.first]:
             with contextlib.suppress(FileNotFoundError):
                 self._unlink(old)
-        return freed
 
-    def removed(self, number: int, freed: int) -> None:
-        self.first = number
-        self._old_bytes -= freed
+    def _grow_old(self, number: int, size: int) -> None:
+        self._old[number] = size
+        self._old_bytes += size
 
     def end_of(self, number: int) -> int | None:
         """How many bytes of a file count: all (None) but in the newest one."""

@@ -15,13 +15,14 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
+import msgspec
 import xxhash
 
 from objstore.model.clock import ZERO
 from objstore.model.errors import Corrupt
 from objstore.model.formats import refuse_unknown
 from objstore.model.limits import MIB
-from objstore.ports import Buffer
+from objstore.ports import Buffer, Write
 
 SALT_BYTES = 8
 RECORD_BYTES_MAX = 16 * MIB  # a value has at most 4 MiB, a page of forgotten keys 1 MiB
@@ -34,13 +35,14 @@ _MARK_BYTES = 4
 _LENGTH = struct.Struct(">I")
 _WINDOW = 4 * MIB
 
-_VALUE, _DROP, _FENCE, _FLOOR, _FORGET, _PROMISE, _SYNCED = range(1, 8)
+_VALUE, _DROP, _FENCE, _FLOOR, _FORGET, _PROMISE, _SYNCED, _INDEXED = range(1, 9)
 _VALUE_HEAD = struct.Struct(">BHQ16sHIII")  # type, partition, tag, ballot, lengths of key, listing, state, data
 _TAG_HEAD = struct.Struct(">BHQ")  # type, partition, tag
 _FLOOR_HEAD = struct.Struct(">BH16sI")  # type, partition, floor, number of keys
 _KEY_LENGTH = struct.Struct(">H")
 _PROMISE_HEAD = struct.Struct(">BH16s")  # type, partition, ballot; then the key
 _SYNCED_HEAD = struct.Struct(">BQ")  # type, offset
+_decode_writes = msgspec.msgpack.Decoder(list[Write]).decode
 NO_FLOOR = ZERO.pack()
 
 
@@ -99,7 +101,16 @@ class Synced(NamedTuple):
     offset: int
 
 
-Record: TypeAlias = Value | Drop | Fence | Floor | Forget | Promise | Synced
+class Indexed(NamedTuple):
+    """Rows of the fragment index, as they are to be stored. For this life only: another one reads the volumes."""
+
+    writes: Sequence[Write]
+
+
+Passing: TypeAlias = Promise | Synced | Indexed
+"""Of use only until the rows of the store have followed."""
+
+Record: TypeAlias = Value | Drop | Fence | Floor | Forget | Passing
 
 
 def encode_value(
@@ -136,6 +147,10 @@ def encode_synced(offset: int) -> bytes:
     return _SYNCED_HEAD.pack(_SYNCED, offset)
 
 
+def encode_indexed(writes: Sequence[Write]) -> bytes:
+    return bytes((_INDEXED,)) + msgspec.msgpack.encode(writes)
+
+
 def value_length(key: int, listing: int, state: int, data: int) -> int:
     """Bytes in a file of the value of a register with parts of these lengths."""
     return _FRAME.size + _VALUE_HEAD.size + key + listing + state + data
@@ -158,7 +173,9 @@ def decode(record: Buffer) -> Record:
             return Promise(partition, raw[_PROMISE_HEAD.size :], ballot)
         if kind == _SYNCED:
             return Synced(_SYNCED_HEAD.unpack(raw)[1])
-    except (struct.error, IndexError) as error:
+        if kind == _INDEXED:
+            return Indexed(_decode_writes(raw[1:]))
+    except (struct.error, IndexError, msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Corrupt(f"a record of the journal cannot be read: {error}") from error
     raise Corrupt(f"a record of the journal has the type {kind}, which this release does not know")
 
@@ -279,8 +296,8 @@ class Tail(NamedTuple):
 
 
 def read_tail(read: Callable[[int, int], bytes], start: int, size: int, salt: bytes) -> Tail:
-    """Records that were appended behind `start`: promises and values, up to the first of another kind. Raises Corrupt
-    for a record of a later release.
+    """Records that were appended behind `start`: those whose rows may wait, up to the first of another kind. Raises
+    Corrupt for a record of a later release.
 
     The batch that was being written when the power went may be torn anywhere. What is missing from an earlier one was
     durable once: a batch behind it says so."""
@@ -290,7 +307,7 @@ def read_tail(read: Callable[[int, int], bytes], start: int, size: int, salt: by
     at = start
     while at < size and (raw := _record_at(window, at, size, mark, salt)) is not None:
         record = decode(raw)
-        if not isinstance(record, Value | Promise | Synced):
+        if not isinstance(record, Value | Passing):
             return Tail(records, at, is_lost=False)
         records.append(record)
         at += framed_length(raw)

@@ -15,16 +15,17 @@ import asyncio
 import logging
 from array import array
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from objstore.model import limits
 from objstore.model.errors import Corrupt, Fatal, InvalidRequest
 from objstore.node import journal_format as form
+from objstore.node import salvage
 from objstore.node.commit import SHORTAGES, shortage
 from objstore.node.journal import FOLDER, files_in, path_of
 from objstore.node.journal_format import HEADER_BYTES, NO_FLOOR, Damage, Drop, Forget, Header, Value
-from objstore.ports import Buffer, Disk, File
+from objstore.ports import Buffer, Disk
 from objstore.wire.messages import Ok, RecDone, RecPull, RecPulled, Reply
 
 logger = logging.getLogger(__name__)
@@ -61,7 +62,8 @@ class Life:
             file = disk.open(path_of(self.node_id, number))
             size = file.size()
             self.bytes += size
-            header = self._header(file, size)
+            read = salvage.reader(file)
+            header = self._header(read, size)
             if header is None:
                 continue
             if header.cluster_id != cluster_id:
@@ -70,16 +72,16 @@ class Life:
                     "give the node another folder."
                 )
             self.salts[number] = header.salt
-            for found in form.walk(file.pread, size, header.salt, self.damage):
+            for found in form.walk(read, size, header.salt, self.damage):
                 self._take(number, found)
         missing = len(set(range(self.numbers[0], self.numbers[-1] + 1)).difference(self.numbers))
         self.damage.places += missing
 
-    def _header(self, file: File, size: int) -> Header | None:
+    def _header(self, read: Callable[[int, int], bytes], size: int) -> Header | None:
         try:
-            return form.decode_header(file.pread(HEADER_BYTES, 0))
+            return form.decode_header(read(HEADER_BYTES, 0))
         except Corrupt as error:
-            if not form.is_blank(file.pread, size):  # else its first batch was cut off again
+            if not form.is_blank(read, size):  # else its first batch was cut off again
                 logger.error("A journal of node %s: %s; the file is skipped", self.node_id, error)
                 self.damage.places += 1
             return None
@@ -91,7 +93,7 @@ class Life:
             logger.error("A journal of node %s: %s", self.node_id, error)
             self.damage.places += 1
             return
-        if isinstance(record, form.Promise | form.Synced):
+        if isinstance(record, form.Passing):
             return  # of that life alone
         partition = record.partition
         if partition >= len(self.tags):

@@ -1,4 +1,4 @@
-"""Rows of the store with those that wait over them: what lists read where these cannot be committed, on a full disk."""
+"""Rows of the store with those that wait over them, for who cannot have these committed first, or need not."""
 
 from __future__ import annotations
 
@@ -11,6 +11,14 @@ from objstore.ports import KV, Rows
 Ahead: TypeAlias = Mapping[tuple[str, bytes], bytes | None]
 """Rows that are durable and not in the store yet, by table and key; None where a row is gone."""
 
+NONE_AHEAD: Ahead = {}
+
+
+def row_of(kv: KV, ahead: Ahead, table: str, key: bytes) -> bytes | None:
+    if ahead and (table, key) in ahead:
+        return ahead[table, key]
+    return kv.get(table, key)
+
 
 class Overlaid:
     """The `scan` of a KV. `waiting`: as of some moment, which may be passed by rows of the store that were committed
@@ -19,13 +27,15 @@ class Overlaid:
     def __init__(self, kv: KV, waiting: Ahead) -> None:
         self._kv = kv
         self._waiting = waiting
-        self._keys: dict[str, list[bytes]] = {}
-        for table, key in sorted(waiting):
-            self._keys.setdefault(table, []).append(key)
+        self._keys: dict[str, list[bytes]] = {}  # of the tables that were asked for, in order
 
     def scan(self, table: str, start: bytes, end: bytes | None = None, *, limit: int | None = None) -> Rows:
-        keys = self._keys.get(table, [])
+        keys = self._keys.get(table)
+        if keys is None:
+            keys = self._keys[table] = sorted([key for of, key in self._waiting if of == table])
         keys = keys[bisect_left(keys, start) : len(keys) if end is None else bisect_left(keys, end)]
+        if not keys:
+            return self._kv.scan(table, start, end, limit=limit)
         enough = None if limit is None else limit + len(keys)
         found = self._kv.scan(table, start, end, limit=enough)
         if enough is not None and len(found) == enough and found:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from objstore.model.cluster import is_at_least
 from objstore.model.ids import NodeId
 from objstore.node import register_rows
 from objstore.node.changed import Changed
@@ -13,6 +14,7 @@ from objstore.node.compaction import Compactor
 from objstore.node.fragments import FragmentStore
 from objstore.node.identity import Identity
 from objstore.node.journal import Journal
+from objstore.node.journal_format import Indexed
 from objstore.node.lost import LostRecords
 from objstore.node.pace import Pace
 from objstore.node.registers import RegisterStore
@@ -74,9 +76,12 @@ def recover(
     fragments = FragmentStore(kv, volumes, commits, space, clock, found.cluster_id, partitions, life)
     ahead = records.recover(kv)
     if ahead:
-        kv.commit([*register_rows.caught_up(kv, ahead), records.end_row])
+        indexed = [write for record in ahead if isinstance(record, Indexed) for write in record.writes]
+        commits.catch_up([*register_rows.caught_up(kv, ahead), *indexed])
     lost.recover()
     registers.recover()
     fragments.recover()
-    compactor = Compactor(kv, records, commits, lambda: registers.live_bytes)
+    compactor = Compactor(
+        kv, records, commits, lambda: registers.live_bytes, lambda: is_at_least(space.level(), "full")
+    )
     return Parts(found.node_id, kv, volumes, records, space, commits, registers, fragments, lost, compactor, Demand())

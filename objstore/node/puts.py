@@ -19,7 +19,7 @@ from objstore.node.volumes import Extent
 from objstore.ports import Buffer, Later
 from objstore.wire.messages import FragPut, Ok, Reply
 
-SMALL_BYTES_MAX = 2 * limits.MIB  # up to here the thread that commits writes too: a thread of its own costs more
+SMALL_BYTES_MAX = 2 * limits.MIB  # up to here whoever commits writes too: a thread of its own costs more
 
 _Answer = tuple[Reply, Buffer]
 

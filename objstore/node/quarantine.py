@@ -6,11 +6,10 @@ They serve no read and no repair; the shards that they should be are made anew f
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from objstore.model import limits
-from objstore.node.index import FRAGMENT_BYTES, QUARANTINE, Held, rows_of, unpack
-from objstore.ports import KV
+from objstore.node.index import FRAGMENT_BYTES, QUARANTINE, StoredCopy, rows_of, unpack
+from objstore.ports import Scans
 
 DAY_S = 86_400.0
 
@@ -21,29 +20,20 @@ class Bounds:
     bytes_max: int = limits.GIB
 
 
-class Copy(NamedTuple):
-    key: bytes  # of its row
-    row: bytes
-    held: Held
-
-    @property
-    def fragment(self) -> bytes:
-        return self.key[:FRAGMENT_BYTES]
-
-    @property
-    def since_ms(self) -> int:
-        return int.from_bytes(self.key[FRAGMENT_BYTES:], "big")
+def since_ms(copy: StoredCopy) -> int:
+    """When it came into quarantine."""
+    return int.from_bytes(copy.key[FRAGMENT_BYTES:], "big")
 
 
-def overdue(kv: KV, bounds: Bounds, now_ms: int) -> list[Copy]:
+def overdue(kv: Scans, bounds: Bounds, now_ms: int) -> list[StoredCopy]:
     """Those that are to go, oldest first. Looks at all of them."""
-    copies = [Copy(key, row, unpack(row)) for key, row in rows_of(kv, QUARANTINE)]
-    copies.sort(key=lambda copy: copy.since_ms)
+    copies = [StoredCopy(QUARANTINE, key, row, unpack(row)) for key, row in rows_of(kv, QUARANTINE)]
+    copies.sort(key=since_ms)
     over = sum(copy.held.extent.length for copy in copies) - bounds.bytes_max
     horizon = now_ms - int(bounds.age_s * 1000)
-    found: list[Copy] = []
+    found: list[StoredCopy] = []
     for copy in copies:
-        if over <= 0 and copy.since_ms > horizon:
+        if over <= 0 and since_ms(copy) > horizon:
             break
         over -= copy.held.extent.length
         found.append(copy)

@@ -1,10 +1,11 @@
-"""Rebuilds the fragment index from the volumes alone, when the key-value store was lost (P9).
+"""Rebuilds the fragment index from the volumes alone, when the key-value store was lost.
 
 Envelopes begin on block borders, name themselves and carry checksums of every byte, so a scan finds each whole one
-and steps over holes, torn writes and rot. What it cannot know: which fragments had been deleted without their space
-being punched yet (garbage collection asks about those again) and what lay in quarantine (it does not verify, or is
-found sound). Registers are not rebuilt: an acceptor that forgot must not answer under its old name, which is why
-`objstore.node.identity` gives the node a new one; `objstore.node.lost` reads the journal of the old one.
+and steps over holes, torn writes, rot and what the medium does not give. What it cannot know: which fragments had been
+deleted without their space being punched yet (garbage collection asks about those again) and what lay in quarantine (it
+does not verify, or is found sound). Registers are not rebuilt: an acceptor that forgot must not answer under its old
+name, which is why `objstore.node.identity` gives the node a new one; `objstore.node.lost` reads the journal of the old
+one.
 
 Interrupted, it simply starts over.
 """
@@ -12,13 +13,13 @@ Interrupted, it simply starts over.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from objstore.codec.envelope import HEADER_BYTES_MAX, MAGIC, EnvelopeHeader, decode_header, fragment_of, shape_of
 from objstore.model import limits
 from objstore.model.errors import Corrupt, Fatal
-from objstore.node import index
+from objstore.node import index, salvage
 from objstore.node.index import Held
 from objstore.node.stored import check_body
 from objstore.node.volumes import BLOCK, FOLDER, Extent, padded, volume_numbers, volume_path
@@ -82,15 +83,15 @@ def _store(kv: KV, batch: dict[bytes, Held], result: Rebuilt) -> None:
 
 def _envelopes(file: File, number: int, result: Rebuilt) -> Iterator[tuple[Held, EnvelopeHeader]]:
     """Every whole envelope of a volume, in order."""
-    size = file.size()
+    read, size = salvage.reader(file), file.size()
     offset = 0
-    while (start := _next_magic(file, offset, size)) is not None:
+    while (start := _next_magic(read, offset, size)) is not None:
         try:
-            header, header_length = decode_header(file.pread(HEADER_BYTES_MAX, start))
+            header, header_length = decode_header(read(HEADER_BYTES_MAX, start))
             length = header_length + shape_of(header).body_length(header.shard)
             if start + length > size:
                 raise Corrupt("it goes beyond the end of the volume")
-            check_body(file, start + header_length, header)
+            check_body(read, start + header_length, header)
         except Corrupt as error:
             result.damaged += 1
             logger.warning("Volume %d at %d: %s; skipped", number, start, error)
@@ -100,10 +101,10 @@ def _envelopes(file: File, number: int, result: Rebuilt) -> Iterator[tuple[Held,
         offset = start + padded(length)
 
 
-def _next_magic(file: File, offset: int, size: int) -> int | None:
+def _next_magic(read: Callable[[int, int], bytes], offset: int, size: int) -> int | None:
     """The first block at or after `offset` that begins like an envelope."""
     while offset < size:
-        chunk = file.pread(_READ, offset)
+        chunk = read(_READ, offset)
         for at in range(0, len(chunk), BLOCK):
             if chunk.startswith(MAGIC, at):
                 return offset + at

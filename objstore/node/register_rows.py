@@ -23,7 +23,7 @@ from objstore.model.errors import Corrupt
 from objstore.node.index import PAGE as PAGE
 from objstore.node.index import rows_of, successor
 from objstore.node.journal_format import Promise, Record, Value, value_length
-from objstore.node.overlaid import Ahead
+from objstore.node.overlaid import NONE_AHEAD, Ahead, row_of
 from objstore.node.sealed import SealedKV
 from objstore.ports import KV, DamagedKV, Rows, Scans, Write
 from objstore.register.acceptor import EMPTY, NONE, AcceptorState
@@ -214,10 +214,7 @@ def _columns(found: Rows, limit: int, *, is_all: bool, with_listings: bool) -> W
     return page
 
 
-_NONE_AHEAD: Ahead = {}
-
-
-def load(kv: KV, place: bytes, *, ahead: Ahead = _NONE_AHEAD, with_data: bool = True) -> Held:
+def load(kv: KV, place: bytes, *, ahead: Ahead = NONE_AHEAD, with_data: bool = True) -> Held:
     """The durable register; rows of `ahead` pass those of the store."""
     return _held(kv, place, None, with_data, ahead)
 
@@ -243,7 +240,7 @@ def caught_up(kv: KV, records: Iterable[Record]) -> list[Write]:
 
 def complete(kv: KV, row: Row, *, with_data: bool) -> Held:
     """The register of a row that was read before; newer if it has changed since."""
-    return _held(kv, row.place, row, with_data, _NONE_AHEAD)
+    return _held(kv, row.place, row, with_data, NONE_AHEAD)
 
 
 def _held(kv: KV, place: bytes, row: Row | None, with_data: bool, ahead: Ahead) -> Held:
@@ -255,7 +252,7 @@ def _held(kv: KV, place: bytes, row: Row | None, with_data: bool, ahead: Ahead) 
     key = stored_key(place)
     for _ in range(16):
         if row is None:
-            raw = _get(kv, ahead, REG, key)
+            raw = row_of(kv, ahead, REG, key)
             if raw is None:
                 return NOTHING
             row = unpack(key, raw)
@@ -264,20 +261,14 @@ def _held(kv: KV, place: bytes, row: Row | None, with_data: bool, ahead: Ahead) 
         state_is_large = row.state_length > STATE_IN_ROW_MAX
         if not state_is_large and not (with_data and row.data_length):
             return Held(AcceptorState(row.promised, row.accepted), row.listing, row.state, b"")
-        inline = _get(kv, ahead, INLINE, key)
+        inline = row_of(kv, ahead, INLINE, key)
         if inline is not None and inline.startswith(row.accepted):
             end = 16 + row.state_length if state_is_large else 16
             state = inline[16:end] if state_is_large else row.state
             data = inline[end:] if with_data else b""
             return Held(AcceptorState(row.promised, row.accepted), row.listing, state, data)
-        row, ahead = None, _NONE_AHEAD
+        row, ahead = None, NONE_AHEAD
     raise DamagedKV("a register has lost its inline value")
-
-
-def _get(kv: KV, ahead: Ahead, table: str, key: bytes) -> bytes | None:
-    if ahead and (table, key) in ahead:
-        return ahead[table, key]
-    return kv.get(table, key)
 
 
 def reservation(partition: int, ballot: bytes) -> list[Write]:
@@ -317,7 +308,7 @@ def floors(kv: KV) -> Iterator[tuple[int, bytes]]:
         yield _PARTITION.unpack(key)[0], value
 
 
-def all_rows(kv: KV) -> Iterator[Row]:
+def all_rows(kv: Scans) -> Iterator[Row]:
     """In the order of the store, which is not exactly that of the places."""
     for key, raw in rows_of(kv, REG):
         yield unpack(key, raw)

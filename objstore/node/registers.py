@@ -97,7 +97,7 @@ class RegisterStore:
         for partition, tag in rows.fences(self._kv):
             self._fences[partition] = tag
         self._absent.recover()
-        for row in rows.all_rows(self._kv):
+        for row in rows.all_rows(self._commits.laid_over()):
             if len(row.place) == 2:
                 self._absent.recall(int.from_bytes(row.place, "big"), row.promised)
             elif row.is_written:

@@ -33,6 +33,7 @@ RETRY_S = 1.0
 LOOK_S = 1.0  # while it rests: how often it looks whether it should go on
 NAP_S = 0.05  # it does not sleep for less
 BUSY_NAP_S = 0.02
+CALLED_S = 0.15  # for so long a call means clients: gateways that read the board call only now and then
 BUSY_TIMES = 15  # as long as its share of the rate allows, beside others: it goes on at a sixteenth of the rate
 BUSY_TIMES_ASKED = 1  # ... when somebody waits for the round
 
@@ -74,6 +75,7 @@ class Scrub:
         self._is_busy = is_busy
         self._calls = calls
         self._calls_seen = 0
+        self._called_at = float("-inf")
         self._control = ScrubControl()
         self._steered = asyncio.Event()
         self._place = Place()
@@ -197,7 +199,10 @@ class Scrub:
 
     def _is_in_the_way(self) -> bool:
         before, self._calls_seen = self._calls_seen, self._calls()
-        return self._is_busy() or self._calls_seen != before
+        now = self._clock.monotonic()
+        if self._calls_seen != before:
+            self._called_at = now
+        return self._is_busy() or now - self._called_at < CALLED_S
 
     def _is_late(self) -> bool:
         """At this pace the round would take too long."""

@@ -49,6 +49,7 @@ INDEX = "index"
 TABLES = (identity.TABLE, *index.TABLES, *register_rows.TABLES, journal.TABLE, trimming.TABLE, sealed.TABLE)
 COUNTED = tuple(table for table in TABLES if table not in (register_rows.INLINE, sealed.TABLE))
 TICK_S = 10.0
+RECORD_FILES_MIN = 32  # files of the record journal that a node has room for
 
 INCOMING = (msg.FragPut, msg.FragOpen, msg.FragCommit)
 CLIENT_CALLS = frozenset(
@@ -105,7 +106,9 @@ async def open_node(
     def recover() -> Parts:
         kv = SealedKV(raw, COUNTED, on_damage=on_damage)
         found = identity.establish(disk, kv, cluster_id, partition_bits, fresh_id)
-        begun = partial(Journal, file_bytes=record_file_bytes, reserve_bytes=reserve_bytes)
+        # What nothing needs any more may fill a file: on a small node that must not be all there is.
+        file_bytes = min(record_file_bytes, capacity_bytes // RECORD_FILES_MIN)
+        begun = partial(Journal, file_bytes=file_bytes, reserve_bytes=reserve_bytes)
         records = begun(disk, cluster_id, found.node_id, partial(random.bytes, SALT_BYTES))
         volumes = Volumes(disk, volume_bytes=volume_bytes)
         commits = GroupCommit(kv, volumes, records, ending, Pace(quick_s, clock.monotonic))
@@ -374,6 +377,10 @@ class NodeService:
             closed=not self._has_share() and not self._incoming,
             mark=self._registers.changed.mark if changes else 0,
         )
+
+    def show_changes_on(self, board: memoryview) -> None:
+        """See `objstore.register.board`."""
+        self._registers.changed.show_on(board)
 
     def steer_scrub(self, control: ScrubControl) -> None:
         """What an operator asks of the scrub of every node. One that is configured not to scrub does not."""

@@ -1,4 +1,4 @@
-"""How much room the node has, and who may still use it (P8).
+"""How much room the node has, and who may still use it.
 
 Fullness is the share of what this node could hold on its disk that it does hold; what others keep on the same disk
 makes the disk smaller. The index counts alike: of its map and of the volumes the fuller one decides. It has levels:
@@ -8,7 +8,8 @@ makes the disk smaller. The index counts alike: of its map and of the volumes th
     backfill   nothing from repair and rebalance either
     reserve    only what gives space back, or makes it possible: deletes, tombstones, promises, fences
 
-A level is left some way below where it began, so that it does not flicker. Whatever gives space back goes on until the
+A level is left some way below where it began, so that it does not flicker; `backfill` begins early at a full node that
+has refused a fragment of repair, which would else send it more and more. Whatever gives space back goes on until the
 file system itself says no; registers that make something visible, until half of the reserve is gone. That is told with
 the promise, before any value is sent: a value refused afterwards could be on one replica and come to light later. Asks
 the file system at most four times a second; in between it counts what volumes and journal took and gave.
@@ -130,6 +131,12 @@ class Space:
         self.usage()
         return self._index
 
+    @property
+    def is_ample(self) -> bool:
+        """Whether rows that wait for the index, and do not count yet, will find room there and change no level."""
+        self.usage()
+        return self._has_plenty() and self._index.used + _PLENTY_BYTES < self._thresholds.near * self._index.size
+
     def level(self) -> Level:
         usage = self.usage()
         short = usage.size - usage.used < self.reserve_bytes or self._index.share >= 1 - INDEX_RESERVE
@@ -151,6 +158,8 @@ class Space:
         level = self.level()
         free = self.free_bytes()
         if free - padded(length) < self.reserve_bytes or level == "reserve":
+            if backfill and level == "full":  # where the reserve is as large as what is left, it gets no fuller
+                self._level = "backfill"
             raise InsufficientStorage(
                 f"No room for a fragment of {length} bytes: {free} bytes are free and {self.reserve_bytes} of them are "
                 f"reserved for metadata and deletes{self._index_note()}. Delete objects or add nodes."

@@ -7,6 +7,7 @@ everything once leaves in the cache what clients read, and nothing else.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Literal, NamedTuple
 
 from objstore.codec.envelope import CHECKSUM, BodyVerifier, EnvelopeHeader, decode_header, fragment_of, shape_of
@@ -68,21 +69,21 @@ def _find(
         if length != header_length or length + shape_of(header).body_length(header.shard) != extent.length:
             return Damage("corrupt", "its length is not the one in the index")
         if body:
-            check_body(file, extent.offset + length, header)
+            check_body(file.pread, extent.offset + length, header)
     except Corrupt as error:
         return Damage("corrupt", str(error))
     return None
 
 
-def check_body(file: File, offset: int, header: EnvelopeHeader) -> None:
-    """Verify the sealed cells that begin at `offset` of the file."""
+def check_body(read: Callable[[int, int], bytes], offset: int, header: EnvelopeHeader) -> None:
+    """Verify the sealed cells that begin at `offset` of a file; `read(length, offset)` gives its bytes."""
     verifier = BodyVerifier(header)
     rest = shape_of(header).body_length(header.shard)
     sealed = header.cell_size + CHECKSUM  # every cell but the last has this size
     chunk = max(1, READ_BYTES // sealed) * sealed
     while rest:
         length = min(chunk, rest)
-        verifier.update(file.pread(length, offset))
+        verifier.update(read(length, offset))
         offset += length
         rest -= length
     verifier.finish()

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from objstore.node import index
 from objstore.node.stored import DamageKind
-from objstore.ports import KV
+from objstore.ports import Scans
 
 
 class Toll:
@@ -26,11 +26,11 @@ class Toll:
         """Fragments."""
         return len(self._open)
 
-    def recover(self, kv: KV) -> None:
+    def recover(self, kv: Scans) -> None:
         """Blocking, once, at start."""
         for key, _ in index.rows_of(kv, index.QUARANTINE):
             fragment = key[: index.FRAGMENT_BYTES]
-            if index.find(kv, fragment) is None:
+            if not kv.scan(index.FRAG, fragment, index.successor(fragment)):
                 self._open.add(fragment)
 
     def note(self, fragment: bytes, kind: DamageKind, now_ms: int) -> None:

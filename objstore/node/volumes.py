@@ -132,6 +132,7 @@ class Volumes:
             self._disk.sync_dir(FOLDER)
         if self._last in self._volumes:
             self._active = self._last
+            self.file(self._last)  # stays open, as after `_begin`: who writes there does not find it gone
 
     def sizes(self) -> dict[int, int]:
         """Blocking; any thread. See `volume_sizes`."""
@@ -268,6 +269,11 @@ class Volumes:
         file = self._files[number] = self._disk.open(volume_path(number))
         self._drop_idle_files()
         return file
+
+    def look_up(self, number: int) -> File:
+        """Blocking; any thread. What has the volume's name now: `file` may be one that somebody removed since, which
+        can be read until the node ends. OSError when there is none."""
+        return self._disk.open(volume_path(number))
 
     def _begin(self) -> tuple[int, _Volume]:
         previous = self._active

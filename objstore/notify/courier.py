@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from objstore.engine.moving import Changing
 from objstore.model.errors import ObjstoreError
 from objstore.model.records import RegisterKey
-from objstore.notify.outbox import Registers, deliver
+from objstore.notify.outbox import deliver
 from objstore.notify.sender import Sender
 
 log = logging.getLogger(__name__)
@@ -19,7 +20,7 @@ WAITING_MAX = 10_000  # registers; of more the sweeper will know
 class Courier:
     """One of each gateway process; `hear` is told of registers that have events."""
 
-    def __init__(self, registers: Registers, sender: Sender) -> None:
+    def __init__(self, registers: Changing, sender: Sender) -> None:
         self._registers = registers
         self._sender = sender
         self._waiting: dict[RegisterKey, None] = {}

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
-from typing import Protocol
 
 from objstore.engine.keystate import state_of, told, turned
+from objstore.engine.moving import Changing
 from objstore.engine.tasks import apart
 from objstore.model.limits import EVENT_KEPT_MS
 from objstore.model.notification import Delivery, Event
-from objstore.model.records import RegisterKey, Value
+from objstore.model.records import RegisterKey
 from objstore.notify.messages import delivery_id, event_document
 from objstore.notify.sender import Sender
 from objstore.register.change import Change, Outcome, body_of
@@ -19,17 +19,7 @@ from objstore.register.change import Change, Outcome, body_of
 log = logging.getLogger(__name__)
 
 
-class Registers(Protocol):
-    """Part of `objstore.engine.registers.Registers`."""
-
-    async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value: ...
-
-    async def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
-    ) -> bytes: ...
-
-
-async def deliver(registers: Registers, sender: Sender, key: RegisterKey) -> bool:
+async def deliver(registers: Changing, sender: Sender, key: RegisterKey) -> bool:
     """Send what can be sent now. True: nothing is left. Raises ObjstoreError when the register cannot be reached.
 
     Of one target the events of a key go in the order of their writes: after one that failed none is tried, unless it is

@@ -7,12 +7,13 @@ import logging
 from collections.abc import Callable, Mapping
 
 from objstore.engine.calls import in_parallel
+from objstore.engine.moving import Changing
 from objstore.model.errors import ObjstoreError
 from objstore.model.limits import EVENT_KEPT_MS
 from objstore.model.notification import Waiting
 from objstore.model.records import RegisterKey
 from objstore.model.survey import TargetReport
-from objstore.notify.outbox import Registers, deliver
+from objstore.notify.outbox import deliver
 from objstore.notify.sender import UNKNOWN, Sender
 
 log = logging.getLogger(__name__)
@@ -29,7 +30,7 @@ Pending = Mapping[bytes, tuple[Waiting, ...]]
 class Sweeper:
     """`pending`: packed register keys with what waits there, as last seen."""
 
-    def __init__(self, registers: Registers, sender: Sender, pending: Pending, grace_s: float = GRACE_S) -> None:
+    def __init__(self, registers: Changing, sender: Sender, pending: Pending, grace_s: float = GRACE_S) -> None:
         self._registers = registers
         self._sender = sender
         self._pending = pending

@@ -48,7 +48,7 @@ class Refusal(msgspec.Struct, frozen=True):
 def refusals(cluster_map: ClusterMap, changes: Sequence[Change], to: Target, seen: Evidence) -> list[Refusal]:
     """Why it must not begin now; [] when it may."""
     found = _under_way(cluster_map)
-    found += _twice(cluster_map, seen)
+    found += _twice(seen)
     for change in changes:
         match change:
             case Add() if change.id not in seen.alive:
@@ -81,7 +81,7 @@ def _under_way(cluster_map: ClusterMap) -> list[Refusal]:
     return []
 
 
-def _twice(cluster_map: ClusterMap, seen: Evidence) -> list[Refusal]:
+def _twice(seen: Evidence) -> list[Refusal]:
     """Two processes of one name that both live. A member that is gone may have its name taken over."""
     names: dict[str, NodeId] = {}
     twice = set()

@@ -109,4 +109,4 @@ class _Making:
         lease = self._leases.get(id)
         if lease is None:
             raise InvalidRequest(f"node {name} does not run, so it cannot be given a share; start it first")
-        self._members[id] = Node(lease.id, lease.name, lease.zone, lease.capacity_bytes)
+        self._members[id] = lease.as_member()

@@ -62,8 +62,8 @@ class Topology:
         shard = xxhash.xxh3_64_intdigest(_shard_by(key)) % _shards(key.bucket)
         return self._partition_of_shard(key.bucket, shard)
 
-    def partitions_of(self, bucket: BucketId, space: Space) -> tuple[int, ...]:
-        """Sorted and distinct: where a scan of one space of the bucket must look. All spaces share the shards."""
+    def partitions_of(self, bucket: BucketId) -> tuple[int, ...]:
+        """Sorted and distinct: where a scan of the bucket must look."""
         return tuple(sorted({self._partition_of_shard(bucket, shard) for shard in range(_shards(bucket))}))
 
     def _partition_of_shard(self, bucket: BucketId, shard: int) -> int:

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 
 from objstore.model.clock import ZERO, Ballot
 from objstore.model.ids import NodeId
-from objstore.model.records import Register, encode
 from objstore.register.forgetting import Look
+from objstore.register.proposer import forgotten
 from objstore.repair.reading import Whole
 
 _ZERO = ZERO.pack()
@@ -51,7 +51,7 @@ def newest_without_map(holdings: Mapping[NodeId, Holding], majority: int) -> dic
     best = newest([_above(holding, floor) for holding in holdings.values()])
     for holding in holdings.values():
         for record in holding.records:
-            best.setdefault(record.key, _tombstone(record, floor))
+            best.setdefault(record.key, Whole(record.key, floor, *forgotten(floor)))
     return best
 
 
@@ -59,10 +59,6 @@ def _above(holding: Holding, floor: bytes) -> Holding:
     if holding.floor >= floor:
         return holding
     return Holding([record for record in holding.records if record.ballot > floor])
-
-
-def _tombstone(record: Whole, floor: bytes) -> Whole:
-    return Whole(record.key, floor, b"", encode(Register(b"", (), Ballot.unpack(floor).time)), b"")
 
 
 def highest_floor(holdings: Collection[Holding]) -> bytes:

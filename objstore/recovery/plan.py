@@ -12,6 +12,7 @@ from objstore.model.cluster import ClusterMap, Node, NodeLease, View
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
 from objstore.recovery.roster import Roster
+from objstore.register.quorum import has_majority
 
 UNKNOWN_EPOCHS = 1 << 20  # without a map: above the tags that nodes which are away may have
 
@@ -34,8 +35,8 @@ def outlook(cluster_map: ClusterMap, roster: Roster) -> Outlook:
     headless = unsure = 0
     for partition in range(cluster_map.partitions):
         sets = topology.meta_view(partition).sets
-        headless += not all(_has_majority(owners, live) for owners in sets)
-        unsure += not all(_has_majority(owners, sound) for owners in sets)
+        headless += not all(has_majority(owners, live) for owners in sets)
+        unsure += not all(has_majority(owners, sound) for owners in sets)
     return Outlook(cluster_map.partitions, headless, unsure)
 
 
@@ -86,7 +87,7 @@ def _after(node: Node, roster: Roster, leases: Mapping[NodeId, NodeLease], epoch
         return node
     heir = roster.heirs.get(node.id)
     if heir is not None:
-        return Node(heir.id, heir.name, heir.zone, heir.capacity_bytes)
+        return heir.as_member()
     nobody = xxhash.xxh3_64_hexdigest(f"{node.id} is gone since {epoch}".encode())
     return msgspec.structs.replace(node, id=NodeId(nobody))
 
@@ -96,11 +97,7 @@ def unable(cluster_map: ClusterMap, live: Collection[NodeId]) -> str:
     topology = Topology(cluster_map)
     for partition in range(cluster_map.partitions):
         owners = topology.meta_owners(partition, cluster_map.current)
-        if not _has_majority(owners, live):
-            names = " ".join(sorted(topology.node(node).name for node in owners if node not in live))
+        if not has_majority(owners, live):
+            names = cluster_map.names_of([node for node in owners if node not in live])
             return f"too few nodes run to hold the metadata: start {names}, or other nodes under these names"
     return ""
-
-
-def _has_majority(owners: Collection[NodeId], nodes: Collection[NodeId]) -> bool:
-    return sum(node in nodes for node in owners) > len(owners) // 2

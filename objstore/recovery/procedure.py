@@ -13,7 +13,6 @@ no owner held), so that an interrupted recovery is simply run again.
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -21,11 +20,11 @@ from dataclasses import dataclass
 import msgspec
 
 from objstore.cluster.bootstrap import map_of
-from objstore.cluster.port import CLUSTER_KEY, MAP_KEY, Coordinator, Entry
+from objstore.cluster.port import CLUSTER_KEY, MAP_KEY, Coordinator
 from objstore.cluster.topology import read_leases
 from objstore.engine.calls import in_parallel
 from objstore.model import limits
-from objstore.model.cluster import ClusterMap, ErasureCode, NodeLease, View, decode_map, encode_map
+from objstore.model.cluster import ClusterMap, ErasureCode, NodeLease, View, decode_identity, decode_map, encode_map
 from objstore.model.errors import Conflict, ObjstoreError, QuorumLost, Unavailable
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
@@ -115,7 +114,7 @@ class Recovery:
         identity = await self._coordinator.get(CLUSTER_KEY)
         if identity is None:
             raise Unavailable("the coordinator does not say which cluster this is; is it still starting?")
-        cluster_id = cluster_id_of(identity)
+        cluster_id = decode_identity(identity.value).id
         entry = await self._coordinator.get(MAP_KEY)
         found = decode_map(entry.value) if entry else None
         before = found if found and found.current.epoch else None
@@ -301,10 +300,6 @@ class Recovery:
                     await ask_again(calls, node, RecDone(), Ok, timeout_s=CLOSE_TIMEOUT_S)
                 except ObjstoreError as error:
                     log.warning("node %s keeps the journals of its former lives for now: %s", lease.name, error)
-
-
-def cluster_id_of(identity: Entry) -> str:
-    return str(json.loads(identity.value)["id"])
 
 
 async def _roll(calls: Leaseholders, before: ClusterMap | None, leases: Mapping[NodeId, NodeLease]) -> Roster:

@@ -22,6 +22,7 @@ from objstore.model.limits import MIB
 from objstore.model.records import Value
 from objstore.model.turnover import Turnover
 from objstore.register.acceptor import is_joint
+from objstore.register.board import is_unchanged, slot_of
 from objstore.wire.messages import RegChanged
 
 LIFE_BITS: Final = 38  # random ones, above
@@ -59,6 +60,17 @@ class Copies:
     def find(self, key: bytes, tag: int) -> Copy | None:
         copy = self._copies.get(key)
         return copy if copy is not None and copy.tag == tag else None
+
+    def to_ask(self, key: bytes, copy: Copy, boards: Mapping[NodeId, memoryview]) -> Mapping[NodeId, int]:
+        """The acceptors of a copy that was found just now, but for those whose boards vouch for it (INV-29)."""
+        if not boards:
+            return copy.marks
+        slot, heard, left = slot_of(key), self._heard, {}
+        for node, mark in copy.marks.items():
+            board = boards.get(node)
+            if board is None or not (is_unchanged(board, slot, mark) or is_unchanged(board, slot, heard[node])):
+                left[node] = mark
+        return left
 
     def keep(self, key: bytes, tag: int, value: Value, marks: dict[NodeId, int], best: tuple[NodeId, ...] = ()) -> None:
         """`value` was reported, or accepted, by all in `marks`, who are a majority; 0: by one who did not say when.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -17,6 +17,11 @@ Sets = tuple[tuple[NodeId, ...], ...]
 def members(sets: Sets) -> tuple[NodeId, ...]:
     """All acceptors of the sets, each once, in order of first appearance."""
     return tuple(dict.fromkeys(node for one in sets for node in one))
+
+
+def has_majority(acceptors: Collection[NodeId], nodes: Collection[NodeId]) -> bool:
+    """Of one set of acceptors."""
+    return sum(node in nodes for node in acceptors) > len(acceptors) // 2
 
 
 class _Votes(NamedTuple):

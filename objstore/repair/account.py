@@ -125,12 +125,13 @@ class Account:
         dispatcher: Dispatcher,
         picture: Picture | None,
         silent: Mapping[NodeId, float],
+        closed: Collection[NodeId],
         held_up: str,
         *,
         breaker_tripped: bool,
     ) -> Situation:
-        """silent: members that may come back, and for how long that is waited for. held_up: why the map does not
-        change."""
+        """silent: members that may come back, and for how long that is waited for. closed: those that take only what
+        gives space back. held_up: why the map does not change."""
         inventory, orders, tally = self._inventory, self._orders, self._inventory.tally
         failures = list(dispatcher.failures.values())
         parked, parked_left = dispatcher.parked()
@@ -152,15 +153,16 @@ class Account:
             waiting=parked[Parked.WAITING],
             blocked=parked[Parked.BLOCKED],
             no_room=parked[Parked.NO_ROOM],
-            full=sorted(names_of(cluster_map, [node]) for node in dispatcher.full),
+            full=cluster_map.names_of(dispatcher.full).split(),
+            closed=cluster_map.names_of(closed).split(),
             hopeless=hopeless.objects,
-            rescuers=sorted(names_of(cluster_map, [node]) for node in hopeless.rescuers),
+            rescuers=cluster_map.names_of(hopeless.rescuers).split(),
             retrying=len(failures),
             failed=sum(failure.attempts >= FAILED_AFTER for failure in failures),
             last_error=failures[-1].error if failures else "",
             moving=how_far(cluster_map),
             moving_held_up=held_up,
-            silent=[names_of(cluster_map, [node]) for node in silent],
+            silent=[cluster_map.names_of([node]) for node in silent],
             rebuild_in_s=min(silent.values(), default=None),
             why_slow=self._pace.why_slow if dispatcher.in_work else "",
             paused=orders.paused and orders.known,
@@ -190,9 +192,5 @@ def how_far(cluster_map: ClusterMap) -> str:
     """Of a layout change that is under way, or ""."""
     if cluster_map.next is None:
         return ""
-    synced = sum(byte.bit_count() for byte in cluster_map.synced)
-    return f"metadata moves to layout {cluster_map.next.epoch}: {synced} of {cluster_map.partitions} partitions"
-
-
-def names_of(cluster_map: ClusterMap, nodes: Collection[NodeId]) -> str:
-    return " ".join(sorted(node.name for node in cluster_map.nodes if node.id in nodes))
+    synced = f"{cluster_map.synced_count} of {cluster_map.partitions} partitions"
+    return f"metadata moves to layout {cluster_map.next.epoch}: {synced}"

@@ -19,7 +19,7 @@ from objstore.model.ids import NodeId
 from objstore.model.records import RegisterKey, Value
 from objstore.placement.topology import Topology
 from objstore.register.change import body_of
-from objstore.repair.ports import Rewrite
+from objstore.repair.ports import Settle
 from objstore.repair.surveyor import Dispute
 from objstore.wire.messages import RegAccept, RegAccepted, RegRead, RegRefused, RegStale, RegState
 
@@ -29,9 +29,9 @@ WIDTH = 16
 
 
 class AntiEntropy:
-    def __init__(self, calls: Calls, rewrite: Rewrite) -> None:
+    def __init__(self, calls: Calls, settle: Settle) -> None:
         self._calls = calls
-        self._rewrite = rewrite
+        self._settle = settle
 
     async def heal(self, topology: Topology, partition: int, disputes: Sequence[Dispute]) -> int:
         """Returns how many registers could not be brought up to date now."""
@@ -62,7 +62,7 @@ class AntiEntropy:
             if await self._accept(node, accept, bytes(data)):
                 refused = not await self._forgot(node, accept) or refused
         if refused:
-            await self._rewrite(RegisterKey.unpack(dispute.key))
+            await self._settle(RegisterKey.unpack(dispute.key))
 
     async def _accept(self, node: NodeId, accept: RegAccept, data: bytes) -> bool:
         """True if the node refuses."""

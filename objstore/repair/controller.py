@@ -8,10 +8,11 @@ recovery is left alone.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from objstore.cluster.bootstrap import spares
 from objstore.cluster.detector import Health, Status
 from objstore.model.cluster import ClusterMap, ErasureCode, Layout, NodeLease
 from objstore.model.ids import NodeId
@@ -64,7 +65,7 @@ class Continue:
 
 TOGETHER_S = 2.0  # apart: nodes that fail within so long go out with one change of the layout
 
-_NOT_JUDGED_YET = Health(Status.LATE, 0.0, 0.0)
+_NOT_JUDGED_YET = Health(Status.LATE, 0.0)
 
 Action: TypeAlias = Nothing | MakeMap | Begin | Replace | Drop | CarryOut | Continue
 
@@ -72,17 +73,17 @@ Action: TypeAlias = Nothing | MakeMap | Begin | Replace | Drop | CarryOut | Cont
 def decide(
     cluster_map: ClusterMap | None,
     health: Mapping[NodeId, Health],
-    spares: Sequence[NodeLease] = (),
+    alive: Collection[NodeLease] = (),
     plan: Plan | None = None,
 ) -> Action:
-    """`spares`: live nodes that are no members. `plan`: what operators have staged, if anything."""
+    """`alive`: nodes that have a lease, members or not. `plan`: what operators have staged, if anything."""
     if cluster_map is None:
         return MakeMap()
     if cluster_map.recovering:
         return Nothing()
     if cluster_map.next is not None:
         return Continue()
-    replacement = namesake(cluster_map, health, spares)
+    replacement = namesake(cluster_map, health, alive)
     if replacement is not None:
         return replacement
     out = wanted_out(cluster_map, health)
@@ -117,14 +118,15 @@ def more_out_soon(health: Mapping[NodeId, Health], out: Collection[NodeId], out_
 
 
 def namesake(
-    cluster_map: ClusterMap, health: Mapping[NodeId, Health], spares: Sequence[NodeLease]
+    cluster_map: ClusterMap, health: Mapping[NodeId, Health], alive: Collection[NodeLease]
 ) -> Replace | Drop | None:
     """A node that came back under its name with an empty disk has a new identity: it takes over from the old one
     once that one is out, or nothing if that one had no share. Two processes of one name that both live are a mistake,
-    and left alone."""
+    and left alone; so is a member that has just come back, and is out until it has been steady (INV-17)."""
+    present = {lease.id for lease in alive}
     for member in cluster_map.nodes:
-        if _status(health, member.id) is Status.OUT:
-            for lease in spares:
+        if _status(health, member.id) is Status.OUT and member.id not in present:
+            for lease in spares(cluster_map, alive):
                 if lease.name == member.name:
                     placed = member.id in cluster_map.newest.layout.nodes
                     return Replace(member.id, lease) if placed else Drop(member.id)

@@ -1,4 +1,4 @@
-"""Deleting the fragments of a blob on every node, and no more of them than allowed. Who calls has the proof (INV-7).
+"""Deleting the fragments of a blob on every node, and of orphans no more than allowed. Who calls has the proof (INV-7).
 
 Every node is asked, as copies may lie anywhere. So that this does not cost a message for each node and blob, what is
 deleted side by side goes together.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
@@ -27,7 +27,7 @@ HOUR_S = 3600.0
 
 
 class Breaker:
-    """At most `limit` deletions within an hour. In memory: the next leader begins with an empty hour."""
+    """At most `limit` fragments within an hour. In memory: the next leader begins with an empty hour."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -102,7 +102,6 @@ class Together:
 
 class Deletion:
     def __init__(self, calls: Calls, inventory: Inventory, clock: Clock, per_hour: int) -> None:
-        self.deleted = 0  # fragments asked to go, ever
         self.tripped = False
         self._calls = calls
         self._together = Together(calls, self._partition_of)
@@ -130,9 +129,16 @@ class Deletion:
     async def blob(self, ref: BlobRef) -> bool:
         """True once every member that is not out has confirmed that it holds nothing of the blob."""
         segments = (ref.id + number.to_bytes(4, "big") for number in range(ref.segments))
-        return await self.segments(ref.id, segments, ref.k + ref.m)
+        return await self._erase(ref.id, segments, ref.k + ref.m)
 
-    async def segments(self, blob: BlobId, segments: Iterable[bytes], shards: int) -> bool:
+    async def orphan(self, blob: BlobId, segments: Sequence[bytes], shards: int) -> None:
+        """Of which nobody has said that it may go: so if they are many, something may be wrong here."""
+        if self._breaker.allows(self._clock.monotonic(), len(segments) * shards):
+            await self._erase(blob, segments, shards)
+        else:
+            self.tripped = True
+
+    async def _erase(self, blob: BlobId, segments: Iterable[bytes], shards: int) -> bool:
         confirmed = self._gone_from.setdefault(blob, {})
         topology = self._inventory.topology
         members = [node for node in topology.node_ids if node not in topology.map.newest.out]
@@ -141,16 +147,11 @@ class Deletion:
             return all(node in confirmed for node in members)
         fragments = [segment + bytes((shard,)) for segment in segments for shard in range(shards)]
         assert all(len(fragment) == SEGMENT_BYTES + 1 for fragment in fragments)
-        count = len(fragments)
-        if not confirmed and not self._breaker.allows(self._clock.monotonic(), count):
-            self.tripped = True
-            return False
-        self.deleted += count if not confirmed else 0
         failed: dict[NodeId, None] = {}
 
         async def one(node: NodeId) -> None:
             try:
-                for first in range(0, count, FRAGMENTS_PER_CALL):
+                for first in range(0, len(fragments), FRAGMENTS_PER_CALL):
                     await self._together.erase(node, fragments[first : first + FRAGMENTS_PER_CALL])
             except ObjstoreError as error:
                 log.info("node %s did not delete blob %s: %s", node, blob.hex(), error)

@@ -260,7 +260,8 @@ class Dispatcher:
                 await asyncio.sleep(0)
                 self._silence = self._ask_silence()
             failure = self.failures.get(segment)
-            if segment in self._running or (failure and failure.again_at > self._clock.monotonic()):
+            is_whole = segment not in self._inventory.flaws  # since a moment ago
+            if is_whole or segment in self._running or (failure and failure.again_at > self._clock.monotonic()):
                 continue
             if self._harm(segment) is Harm.MISPLACED and not self._may_move():
                 is_first = segment in self._first

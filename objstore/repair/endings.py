@@ -17,19 +17,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from typing import Protocol
 
 from objstore.engine.buckets import ended_in, without_ended
 from objstore.engine.keystate import state_of
 from objstore.engine.movestate import lent_ids, moves_of
+from objstore.engine.moving import Changing
 from objstore.engine.uploadstate import ENDED, ended_as, upload_key
-from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
 from objstore.model.manifest import BlobRef
-from objstore.model.records import Attempt, PartState, RegisterKey, Space, UploadState, Value, decode, encode
+from objstore.model.records import Attempt, PartState, RegisterKey, Space, UploadState, decode, encode
 from objstore.ports import Clock
-from objstore.register.change import Change, Outcome, body_of
+from objstore.register.change import Outcome, body_of
 from objstore.repair.deletion import Deletion
 from objstore.repair.inventory import Inventory
 from objstore.repair.record import Record
@@ -37,22 +35,10 @@ from objstore.repair.settings import RepairSettings
 
 log = logging.getLogger(__name__)
 
-PER_ROUND = 512  # registers of one ended bucket in one round
-
-
-class Registers(Protocol):
-    """Part of `objstore.engine.registers.Registers`."""
-
-    async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value: ...
-
-    async def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
-    ) -> bytes: ...
-
 
 class Endings:
     def __init__(
-        self, registers: Registers, inventory: Inventory, deletion: Deletion, clock: Clock, settings: RepairSettings
+        self, registers: Changing, inventory: Inventory, deletion: Deletion, clock: Clock, settings: RepairSettings
     ) -> None:
         self._registers = registers
         self._inventory = inventory
@@ -63,7 +49,9 @@ class Endings:
 
     # --- uploads ---
 
-    async def collect_part(self, key: RegisterKey) -> None:
+    async def collect_part(self, name: bytes) -> None:
+        """`name`: of its register, as all that garbage collection goes through."""
+        key = RegisterKey.unpack(name)
         body = body_of(await self._registers.read(key))
         if not body:
             return
@@ -87,20 +75,22 @@ class Endings:
         if not value.state:
             return None
         known = state_of(body_of(await self._registers.read(RegisterKey(bucket, Space.OBJECT, key))))
-        return frozenset(ref.id for version in known.versions for ref in version.blobs) | lent_ids(known)
+        retired = {old.blob.id for old in known.retired}  # it is still read, and collected with its object
+        return frozenset(ref.id for version in known.versions for ref in version.blobs) | lent_ids(known) | retired
 
-    async def collect_upload(self, key: RegisterKey) -> None:
+    async def collect_upload(self, name: bytes) -> None:
         """Forget an upload that ended long ago, when none of its parts is left."""
+        key = RegisterKey.unpack(name)
         body = body_of(await self._registers.read(key))
         if body and decode(body, UploadState).status in ENDED:
             await self._bury(key, body)
 
-    async def settled(self, key: RegisterKey, attempts: tuple[Attempt, ...], horizon: int) -> frozenset[bytes]:
-        """Which of the attempts listed for an object need not be listed any longer."""
-        done: set[bytes] = set()
+    async def settled(self, key: RegisterKey, attempts: tuple[Attempt, ...], horizon: int) -> frozenset[Attempt]:
+        """Which of the attempts listed for an object need not be listed any longer, unless they have made it since."""
+        done: set[Attempt] = set()
         for attempt in attempts:
             if uuid7_ms(attempt.id) <= horizon and await self._is_settled(key, attempt):
-                done.add(attempt.id)
+                done.add(attempt)
         return frozenset(done)
 
     async def _is_settled(self, key: RegisterKey, attempt: Attempt) -> bool:
@@ -131,10 +121,11 @@ class Endings:
     def found_something_of(self, bucket: BucketId) -> None:
         self._empty_since.pop(bucket, None)
 
-    async def collect_buckets(self, may_act: Callable[[], bool]) -> None:
+    async def left_of_buckets(self) -> list[bytes]:
+        """Registers of ended buckets that still say something; buckets that have had none for long are forgotten."""
         ended = dict.fromkeys([bucket for bucket in self._inventory.ended_buckets if await self.is_gone(bucket)])
         if not ended:
-            return
+            return []
         left: dict[BucketId, list[bytes]] = {bucket: [] for bucket in ended}
         for table in list(self._inventory.records.values()):
             for key, record in table.items():
@@ -142,16 +133,11 @@ class Endings:
                     left[bucket].append(key)
             await asyncio.sleep(0)
         for bucket, keys in left.items():
-            for key in keys[:PER_ROUND]:
-                if self._deletion.tripped or not may_act():
-                    return
-                try:
-                    await self._collect_of_bucket(RegisterKey.unpack(key))
-                except ObjstoreError as error:
-                    log.info("register %s of a deleted bucket stays for now: %s", key.hex(), error)
             await self._forget_bucket(bucket, bool(keys))
+        return [key for keys in left.values() for key in keys]
 
-    async def _collect_of_bucket(self, key: RegisterKey) -> None:
+    async def collect_of_bucket(self, name: bytes) -> None:
+        key = RegisterKey.unpack(name)
         body = body_of(await self._registers.read(key))
         if not body or (key.space is Space.OBJECT and state_of(body).events):
             return  # what is still to be told goes first: it does not wait for ever

@@ -5,45 +5,20 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
-from objstore.model.survey import UNREAD_S
 from objstore.ports import Clock
 from objstore.repair.holdings import Holdings
+from objstore.repair.last_read import LastRead
 from objstore.wire.messages import FragChanged, FragChanges, FragList, FragListed, NodeStatsReply
 
 log = logging.getLogger(__name__)
 
 WIDTH = 16  # calls in flight
-BUSY_S = UNREAD_S  # how often a partition that never rests is read,
-BUSY_SHARE = 0.025  # but it is not being read for more of the time than this
 LIST_LIMIT = 8192
-
-
-@dataclass(slots=True)
-class Read:
-    """How a partition looked when it was last read, and at the previous look."""
-
-    signature: tuple[object, ...] | None = None
-    seen: tuple[object, ...] | None = None
-    at: float = 0.0
-    took_s: float = 0.0
-
-    @property
-    def rests(self) -> bool:
-        """It was read as it looked when it was last looked at."""
-        return self.seen is not None and self.signature == self.seen
-
-    def due(self, signature: tuple[object, ...], now: float) -> bool:
-        rests = signature == self.seen
-        self.seen = signature
-        if signature == self.signature:
-            return False
-        return rests or self.signature is None or now - self.at >= max(BUSY_S, self.took_s / BUSY_SHARE)
 
 
 class FragmentSurvey:
@@ -51,7 +26,7 @@ class FragmentSurvey:
         self._calls = calls
         self._clock = clock
         self._holdings = holdings
-        self._looks: dict[tuple[NodeId, int], Read] = {}
+        self._looks: dict[tuple[NodeId, int], LastRead] = {}
         self._marks: dict[NodeId, tuple[int, bool]] = {}  # up to where, and whether all since lists were read
 
     def hurry(self) -> None:
@@ -75,7 +50,7 @@ class FragmentSurvey:
             for partition in range(partitions):
                 changes = counters.data_changes[partition] if partition < len(counters.data_changes) else 0
                 signature = (counters.boot, changes)
-                look = self._looks.setdefault((node, partition), Read())
+                look = self._looks.setdefault((node, partition), LastRead())
                 if is_told and look.signature is not None:
                     look.signature = look.seen = signature
                 elif is_told is False and look.signature != signature:

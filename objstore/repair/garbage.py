@@ -10,15 +10,18 @@
               first the key's register is made to refuse ids as old as theirs, so that a late commit is refused; then
               they go. The age spares writes that are under way; nothing is lost if a clock is wrong.
 
-"Not found" proves nothing and deletes nothing. Whatever is due, no more than `deletions_per_hour` fragments go.
+"Not found" proves nothing and deletes nothing. Of orphans no more than `deletions_per_hour` fragments go; what clients
+have replaced or deleted goes as fast as they do that, or disks would fill up with it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from heapq import nsmallest
+from typing import TypeAlias
 
 import msgspec
 
@@ -26,23 +29,25 @@ from objstore.codec.envelope import EnvelopeHeader, decode_header, fragment_of
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.engine.keystate import beside, floor_above, state_of, turned, without_attempts
 from objstore.engine.movestate import lent_ids
-from objstore.engine.moving import forget_arrivals, settle, take_back
+from objstore.engine.moving import Changing, forget_arrivals, settle, take_back
 from objstore.model import limits
 from objstore.model.errors import Corrupt, ObjstoreError
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
 from objstore.model.manifest import BlobRef
-from objstore.model.records import KeyState, Moves, RegisterKey, Space
+from objstore.model.records import Attempt, KeyState, Moves, RegisterKey, Space
 from objstore.model.survey import Returning
 from objstore.ports import Clock
 from objstore.register.change import Change, Outcome, body_of
 from objstore.repair.deletion import Deletion
-from objstore.repair.endings import Endings, Registers
+from objstore.repair.endings import Endings
 from objstore.repair.inventory import Inventory
 from objstore.repair.record import Record
 from objstore.repair.settings import RepairSettings
 from objstore.wire.messages import FragHead, Ok
 
 log = logging.getLogger(__name__)
+
+Collect: TypeAlias = Callable[[bytes], Awaitable[None]]
 
 WIDTH = 32  # many at a time cost a third less: nodes commit them together
 PER_ROUND = 512  # registers or orphans in one round
@@ -52,13 +57,16 @@ DRAINED_AGE_S = 600.0  # orphans of which a drained node has a fragment: it is w
 RETIRED_MAX = 256  # a register that names more lets go of what is deleted on some nodes; the rest become orphans
 
 
+def round_of(waiting: int, *, hurry: bool) -> int:
+    """How many go at once. Clients need the machine too, and each costs it as much as a write. The more wait, the more,
+    so that space comes back as fast as somebody deletes who never stops. `hurry`: clients need that space more."""
+    return PER_ROUND if hurry else min(PER_ROUND, max(PER_ROUND_MIN, waiting // ROUNDS))
+
+
 def next_round(due: Sequence[bytes], last: bytes, *, hurry: bool = False) -> list[bytes]:
     """Registers to collect after `last`, in the order of their keys and round again: those that cannot go now, as a
-    node is away, hold up no others.
-
-    Not all at once: clients need the machine too, and each costs it as much as a write. The more wait the more go, so
-    that space comes back as fast as somebody deletes who never stops. `hurry`: clients need that space more."""
-    count = PER_ROUND if hurry else min(PER_ROUND, max(PER_ROUND_MIN, len(due) // ROUNDS))
+    node is away, hold up no others."""
+    count = round_of(len(due), hurry=hurry)
     behind = nsmallest(count, [key for key in due if key > last])
     return behind + nsmallest(count - len(behind), [key for key in due if key <= last])
 
@@ -67,7 +75,7 @@ class Garbage:
     def __init__(
         self,
         calls: Calls,
-        registers: Registers,
+        registers: Changing,
         inventory: Inventory,
         clock: Clock,
         settings: RepairSettings,
@@ -80,6 +88,7 @@ class Garbage:
         self._deletion = Deletion(calls, inventory, clock, settings.deletions_per_hour)
         self._endings = Endings(registers, inventory, self._deletion, clock, settings)
         self._slow_at: float | None = None
+        self._late: list[tuple[Collect, list[bytes]]] = []  # what the last slow look has found, and is still to go
         self._last = b""  # register of the last round
         self._undecided: dict[bytes, float] = {}  # registers whose attempts are looked at again later
         self.returning = Returning()
@@ -88,9 +97,9 @@ class Garbage:
     def tripped(self) -> bool:
         return self._deletion.tripped
 
-    def weigh(self, *, stopped: bool) -> None:
-        """How much is on its way back. stopped: nothing is collected now. What is gone from every node that answers
-        does not count: only its entry waits for the others."""
+    def weigh(self) -> None:
+        """How much is on its way back. What is gone from every node that answers does not count: only its entry waits
+        for the others."""
         waits = [
             retired
             for record in self._inventory.garbage.values()
@@ -98,49 +107,66 @@ class Garbage:
             if not self._deletion.begun(retired.blob.id)
         ]
         last_ms = max((retired.at_ms for retired in waits), default=0)
-        until_ms = 0 if stopped or self.tripped else last_ms + round(1000 * self._settings.garbage_delay_s)
+        recovering = self._inventory.topology.map.recovering
+        until_ms = 0 if recovering else last_ms + round(1000 * self._settings.garbage_delay_s)
         self.returning = Returning(sum(retired.blob.size for retired in waits), until_ms) if waits else Returning()
 
     async def collect(self, may_act: Callable[[], bool], *, hurry: bool = False) -> None:
         """One round; bounded. Call it only when the inventory is complete. hurry: nodes are full."""
         if self._inventory.topology.map.recovering:
             return
-        self._deletion.tripped = False
         now = self._clock.monotonic()
         horizon = self._ms_ago(self._settings.garbage_delay_s)
         due = [key for key, record in self._inventory.garbage.items() if self._is_due(key, record, horizon, now)]
 
         async def one(key: bytes) -> None:
-            register = RegisterKey.unpack(key)
-            if register.space is Space.PART:
-                await self._endings.collect_part(register)
+            if key[16] == Space.PART:
+                await self._endings.collect_part(key)
             else:
-                await self._collect_object(register, horizon)
+                await self._collect_object(RegisterKey.unpack(key), horizon)
 
         if turn := next_round(due, self._last, hurry=hurry):
             self._last = turn[-1]
         await self._each(turn, one, may_act)
         if self._slow_at is None:
             self._slow_at = now  # a new leader has other things to do first
+        elif self._late:
+            await self._collect_late(may_act, hurry=hurry)
         elif now - self._slow_at >= self._settings.orphan_round_s:
             self._slow_at = now
-            await self._collect_slowly(may_act)
+            await self._look_slowly()
 
-    async def _collect_slowly(self, may_act: Callable[[], bool]) -> None:
-        """What is seldom, or has time."""
+    async def _collect_late(self, may_act: Callable[[], bool], *, hurry: bool) -> None:
+        """One round of what has time. What cannot go now the next look finds again."""
+        run, keys = self._late[-1]
+        first = max(0, len(keys) - round_of(len(keys), hurry=hurry))
+        turn, keys[first:] = keys[first:], []
+        if not keys:
+            self._late.pop()
+        await self._each(turn, run, may_act)
+        if self.tripped:
+            self._late.clear()
+
+    async def _look_slowly(self) -> None:
+        """For what is seldom, or has time: all of it at once, as each look goes through everything."""
+        self._deletion.tripped = False
         self._undecided = {key: at for key, at in self._undecided.items() if key in self._inventory.garbage}
         horizon = self._ms_ago(self._settings.orphan_age_s)
-        stray = [key for key, part in self._inventory.stray_parts().items() if part.at_ms <= horizon]
-        await self._each(stray[:PER_ROUND], lambda key: self._endings.collect_part(RegisterKey.unpack(key)), may_act)
-        await self._endings.collect_buckets(may_act)
-        await self._collect_orphans(horizon, may_act)
         long_ago = self._ms_ago(self._settings.upload_age_s)
+        stray = [key for key, part in self._inventory.stray_parts().items() if part.at_ms <= horizon]
         over = [
             key
             for key, upload in self._inventory.ended_uploads.items()
             if upload.at_ms <= long_ago and not self._inventory.has_parts(upload.upload)
         ]
-        await self._each(over[:PER_ROUND], lambda key: self._endings.collect_upload(RegisterKey.unpack(key)), may_act)
+        orphans = await self._find_orphans(horizon)
+        found: list[tuple[Collect, list[bytes]]] = [
+            (self._endings.collect_upload, over),
+            (partial(self._collect_orphan, orphans), [*orphans]),
+            (self._endings.collect_of_bucket, await self._endings.left_of_buckets()),
+            (self._endings.collect_part, stray),
+        ]
+        self._late = [(run, keys) for run, keys in found if keys]
 
     def _ms_ago(self, seconds: float) -> int:
         return self._clock.wall_ms() - int(seconds * 1000)
@@ -165,11 +191,9 @@ class Garbage:
         record = self._inventory.record(key)
         return record is not None and {blob.id for blob in record.blobs}.issuperset(blob.id for blob in blobs)
 
-    async def _each(
-        self, keys: Iterable[bytes], run: Callable[[bytes], Awaitable[None]], may_act: Callable[[], bool]
-    ) -> None:
+    async def _each(self, keys: Iterable[bytes], run: Collect, may_act: Callable[[], bool]) -> None:
         async def one(key: bytes) -> None:
-            if self._deletion.tripped or not may_act():
+            if not may_act():
                 return
             try:
                 await run(key)
@@ -214,7 +238,8 @@ class Garbage:
 
     # --- orphans ---
 
-    async def _collect_orphans(self, horizon: int, may_act: Callable[[], bool]) -> None:
+    async def _find_orphans(self, horizon: int) -> dict[BlobId, list[bytes]]:
+        """Their segments."""
         found: dict[BlobId, list[bytes]] = {}
         inventory = self._inventory
         drained = set(inventory.topology.node_ids).difference(inventory.topology.map.newest.layout.nodes)
@@ -228,15 +253,14 @@ class Garbage:
                 continue
             if made_ms <= horizon or any(node in drained for _, node in inventory.shards_listed(segment)):
                 found.setdefault(blob, []).append(segment)
+        return found
 
-        async def one(name: bytes) -> None:
-            blob = BlobId(name)
-            header = await self._header(found[blob])
-            if header is not None and await self._is_dead(blob, header):
-                await self._deletion.segments(blob, found[blob], header.k + header.m)
-                self._deletion.done(blob)  # a node that was away shows it again
-
-        await self._each(list(found)[:PER_ROUND], one, may_act)
+    async def _collect_orphan(self, found: Mapping[BlobId, Sequence[bytes]], name: bytes) -> None:
+        blob = BlobId(name)
+        header = await self._header(found[blob])
+        if header is not None and await self._is_dead(blob, header):
+            await self._deletion.orphan(blob, found[blob], header.k + header.m)
+            self._deletion.done(blob)  # a node that was away shows it again
 
     async def _header(self, segments: Sequence[bytes]) -> EnvelopeHeader | None:
         for segment in segments:
@@ -267,13 +291,14 @@ class Garbage:
         return await self._registers.change(key, _give_up(blob), above=floor_above(blob)) == b"dead"
 
 
-def _without(gone: dict[BlobId, None], settled: frozenset[bytes]) -> Change:
+def _without(gone: dict[BlobId, None], settled: frozenset[Attempt]) -> Change:
     def change(body: bytes) -> Outcome:
         state = state_of(body)
         assert not any(blob.id in gone for version in state.versions for blob in version.blobs), "INV-7"
         assert not any(blob in gone for blob in lent_ids(state)), "INV-24"
         left = tuple(retired for retired in state.retired if retired.blob.id not in gone)
-        return turned(state, without_attempts(msgspec.structs.replace(state, retired=left), settled))
+        over = frozenset(attempt.id for attempt in state.attempts if attempt in settled)
+        return turned(state, without_attempts(msgspec.structs.replace(state, retired=left), over))
 
     return change
 

@@ -45,10 +45,6 @@ class SegmentPlan(NamedTuple):
     no_room: int = 0  # those of them that a node with more room would take, and moves that wait for room
     hopeless: bool = False  # fewer than k shards are readable: nothing can be rebuilt
 
-    @property
-    def has_work(self) -> bool:
-        return bool(self.rebuild or self.move or self.trim)
-
 
 def plan_segment(view: SegmentView, handoff: Callable[[], Sequence[NodeId]]) -> SegmentPlan:
     """`handoff()`: the stand-ins of this partition in order; called only when needed."""

@@ -78,13 +78,21 @@ class Planning:
             if plan.state == "begun":  # not published yet, or it would be known by its id
                 await self._set(msgspec.structs.replace(plan, state="applied"))
             return Step(now)
-        self.waits = ""
-        if plan.state == "applied" and not await self._set(msgspec.structs.replace(plan, state="begun")):
-            return Step(now)  # it was discarded, or another leader is at it
+        begins = False
+
+        async def begin() -> bool:
+            """False: it was discarded, or another leader is at it."""
+            nonlocal begins
+            begins = plan.state == "begun" or await self._set(msgspec.structs.replace(plan, state="begun"))
+            return begins
+
         planned = planned_map(now.map, to)
         assert planned.next is not None
         draft = msgspec.structs.replace(planned, next=None, plan=plan.id, leaving=_leaving(now.map, to))
-        step = await self._transition.publish(now, draft, planned.next.layout, planned.next.out)
+        step = await self._transition.publish(now, draft, planned.next.layout, planned.next.out, begin)
+        self.waits = step.held_up
+        if plan.state == "begun" and not begins:
+            await self._set(msgspec.structs.replace(plan, state="applied"))
         if step.now.revision != now.revision:
             log.info("the plan begins: %s", ", ".join(map(describe, plan.changes)))
         return step

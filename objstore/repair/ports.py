@@ -1,4 +1,4 @@
-"""What repair asks of the registers, beyond reading them."""
+"""What repair asks of the registers, beyond reading and changing them."""
 
 from __future__ import annotations
 
@@ -7,9 +7,6 @@ from collections.abc import Awaitable, Callable
 from objstore.model.records import RegisterKey
 
 Settle = Callable[[RegisterKey], Awaitable[None]]
-"""Run one full round on a register without changing it: afterwards its value is chosen under the newest layout,
-and no lower ballot can be. Raises Unavailable when no quorum answers."""
-
-Rewrite = Callable[[RegisterKey], Awaitable[None]]
-"""Write a register's value anew, whichever is there, under a ballot above all others, so that all replicas take it.
-Raises Unavailable when no quorum answers."""
+"""Write a register's value anew, whichever is there, under a ballot above all others: afterwards it is chosen under the
+newest layout, and what was promised or accepted below cannot be any more. Raises Unavailable when no quorum answers. A
+change that changes nothing is no substitute: it may end with a read, which hears of no promise."""

@@ -6,7 +6,6 @@ below k "not readable now". Only what answering nodes hold counts, and two copie
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import combinations
 from typing import NamedTuple
@@ -82,8 +81,3 @@ def can_lose(histogram: Sequence[int], code: ErasureCode, live_nodes: int) -> in
     if lowest is None:
         lowest = code.k + min(code.m, live_nodes - max(code.k, code.m + 1))
     return max(0, min(code.m, lowest - code.k))
-
-
-def histogram_of(levels: Collection[int], code: ErasureCode) -> list[int]:
-    counted = Counter(levels)
-    return [counted[level] for level in range(code.shards + 1)]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 
 from objstore.cluster.directory import Directory
-from objstore.cluster.port import MAP_KEY, Coordinator, Entry
+from objstore.cluster.port import MAP_KEY, PLAN_KEY, Coordinator, Entry
 from objstore.engine.peers import Peers
 from objstore.model.cluster import decode_map
 
@@ -26,8 +26,12 @@ async def put_back(coordinator: Coordinator, directory: Directory, peers: Peers,
     known, raw = directory.topology.map, directory.raw_map
     if shown is not None:
         found = decode_map(shown.value)
-        if found.cluster_id != known.cluster_id or found.progress >= known.progress:
+        if found.recovering or found.cluster_id != known.cluster_id or found.progress >= known.progress:
             return False
+    if await coordinator.get(MAP_KEY) != shown:
+        return True
+    if await coordinator.delete(PLAN_KEY):
+        log.warning("the coordinator had a plan as old as its map: it is given up, as it may be carried out already")
     if await coordinator.put(MAP_KEY, raw, expected=shown.revision if shown else 0) is not None:
         what = f"layout {decode_map(shown.value).newest.epoch}" if shown else "no map"
         log.warning("the coordinator had %s: layout %d, which is later, is put back", what, known.newest.epoch)

@@ -53,6 +53,7 @@ class Situation:
     blocked: int = 0
     no_room: int = 0
     full: Sequence[str] = ()  # names of members that have no room for what is parked
+    closed: Sequence[str] = ()  # ... that take nothing new any more, metadata neither
     hopeless: int = 0  # objects, and parts of uploads, that too few shards are left of
     rescuers: Sequence[str] = ()  # names of members that do not answer and may make some of these readable
     retrying: int = 0
@@ -75,6 +76,9 @@ class Situation:
         return "rebalance" if self.only_moves or (self.misplaced and not self.debt) else "repair"
 
 
+_ORPHANS_STAY = "deletions of fragments that nothing names are at their hourly limit; the rest stays for now"
+
+
 def judge(now: Situation) -> tuple[RepairState, str]:
     """The word and the line. What stops repair comes before what it does, and that before what it waits for."""
     if now.paused:
@@ -86,7 +90,7 @@ def judge(now: Situation) -> tuple[RepairState, str]:
     if now.moving:
         return "running", now.moving
     if now.debt + now.misplaced == 0:
-        return "idle", "deletions are at their hourly limit; garbage stays for now" if now.breaker_tripped else ""
+        return "idle", _ORPHANS_STAY if now.breaker_tripped else ""
     if now.failed and now.failed >= now.retrying:
         return "failed", f"{_count(now.failed, 'segment')} failed many times; the last error: {now.last_error}"
     if now.retrying:
@@ -130,6 +134,9 @@ def _idle_with_debt(now: Situation) -> tuple[RepairState, str]:
         return "blocked", f"{_full(now)}, and no other node can take its shards: delete objects or add nodes"
     if now.blocked or now.live < now.code.nodes_min:
         return "blocked", f"EC {now.code} needs {now.code.nodes_min} nodes, {now.live} are up"
+    if now.closed:
+        names = f"{' '.join(now.closed)} {'has' if len(now.closed) == 1 else 'have'}"
+        return "blocked", f"metadata replicas wait, as {names} no room for more: delete objects or add nodes"
     return "running", "metadata replicas are brought up to date"
 
 
@@ -242,8 +249,8 @@ class Ledger:
 
     def progress(self, now: float, now_ms: int, situation: Situation) -> RepairProgress:
         works = bool(situation.in_work or situation.moving)
-        self._follow(now, now_ms, "repair", situation, situation.debt, works=works and situation.kind == "repair")
-        self._follow(now, now_ms, "rebalance", situation, situation.misplaced, works=bool(situation.in_work))
+        self._follow(now_ms, "repair", situation, situation.debt, works=works and situation.kind == "repair")
+        self._follow(now_ms, "rebalance", situation, situation.misplaced, works=bool(situation.in_work))
         state, reason = judge(situation)
         kind = situation.kind
         episode = self._both[kind]
@@ -300,7 +307,7 @@ class Ledger:
     def _figures(self, kind: Kind, now: Situation) -> tuple[int, int, int]:
         return now.restored if kind == "repair" else now.rehomed, self.written[kind], self._retries[kind]
 
-    def _follow(self, now: float, now_ms: int, kind: Kind, situation: Situation, debt: int, *, works: bool) -> None:
+    def _follow(self, now_ms: int, kind: Kind, situation: Situation, debt: int, *, works: bool) -> None:
         """Begin the episode, or end it."""
         episode = self._both[kind]
         if kind == "rebalance" and episode.started_ms and _hides_moves(situation):

@@ -9,18 +9,19 @@ at once.
 from __future__ import annotations
 
 import asyncio
-import json
+import gc
 import logging
+from collections.abc import Awaitable, Callable
 
 from objstore.cluster.bootstrap import first_map, reason_to_wait
 from objstore.cluster.directory import Directory
-from objstore.cluster.election import Election
+from objstore.cluster.election import Election, never
 from objstore.cluster.port import CLUSTER_KEY, MAP_KEY, REPAIR_LEADER_KEY, Coordinator
 from objstore.cluster.topology import read_leases
 from objstore.engine.peers import Peers
 from objstore.engine.registers import Registers
 from objstore.engine.tasks import apart
-from objstore.model.cluster import ClusterMap, decode_map, encode_map
+from objstore.model.cluster import ClusterMap, decode_identity, decode_map, encode_map
 from objstore.model.errors import ObjstoreError
 from objstore.notify.sender import Sender
 from objstore.ports import Clock, Random, Transport
@@ -36,7 +37,11 @@ class _Deposed(Exception):
 
 
 class Repairer:
-    """start() and close(); everything else is done by itself. `name`: what people call this process."""
+    """start() and close(); everything else is done by itself. `name`: what people call this process. `gives_way`: to
+    another repairer (`Election`).
+
+    `free`: called after each term. What it knew of every object is a web of things that know each other, and Python
+    would look for that only after many terms: it does not count such as most of these are."""
 
     def __init__(
         self,
@@ -48,6 +53,8 @@ class Repairer:
         settings: RepairSettings,
         name: str,
         sender: Sender | None = None,
+        free: Callable[[], object] = gc.collect,
+        gives_way: Callable[[], Awaitable[bool]] = never,
     ) -> None:
         self._coordinator = coordinator
         self._directory = directory
@@ -56,9 +63,10 @@ class Repairer:
         self._settings = settings
         self._name = name
         self._sender = sender
+        self._free = free
         self._peers = Peers(directory, transport, clock)
         self._registers = Registers(self._peers, clock, random)
-        self._election = Election(coordinator, clock, REPAIR_LEADER_KEY, name, settings.election_ttl_s)
+        self._election = Election(coordinator, clock, REPAIR_LEADER_KEY, name, settings.election_ttl_s, gives_way)
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -79,7 +87,8 @@ class Repairer:
 
     async def _run(self) -> None:
         while True:
-            if self.is_leader:
+            has_led = self.is_leader
+            if has_led:
                 try:
                     await apart(self._lead())
                 except* _Deposed:
@@ -89,6 +98,8 @@ class Repairer:
                 except* Exception:
                     log.exception("repair failed and starts over")
             await asyncio.sleep(self._settings.interval_s)
+            if has_led:
+                self._free()  # not before: the loop holds what has just ended for a moment
 
     async def _lead(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -138,7 +149,7 @@ class Repairer:
             return None
         made = first_map(
             leases.values(),
-            cluster_id=json.loads(identity.value)["id"],
+            cluster_id=decode_identity(identity.value).id,
             code=settings.code,
             partition_bits=settings.partition_bits,
             codec=settings.codec,

@@ -34,4 +34,4 @@ class RepairSettings:
     upload_age_s: float = 86_400.0  # how long an upload that has ended, or a deleted bucket, is remembered
     tombstone_age_s: float = 86_400.0  # until the register of a deleted key is forgotten, and older writes refused
     lifecycle: LifecycleSettings = field(default_factory=LifecycleSettings)
-    deletions_per_hour: int = 1_000_000  # fragments; a circuit breaker, not a pace
+    deletions_per_hour: int = 1_000_000  # fragments of orphans; a circuit breaker, not a pace

@@ -26,8 +26,9 @@ from objstore.placement.topology import Topology
 from objstore.ports import Clock
 from objstore.register.acceptor import NONE
 from objstore.repair.following import Digest, FollowedRegisters, Part, digest_of, turned
-from objstore.repair.fragment_survey import FragmentSurvey, Read
+from objstore.repair.fragment_survey import FragmentSurvey
 from objstore.repair.inventory import Inventory
+from objstore.repair.last_read import LastRead
 from objstore.repair.reading import StateOf, read_record, scan_states
 from objstore.wire.messages import (
     NodeStats,
@@ -58,7 +59,7 @@ class Dispute:
 
 
 @dataclass(slots=True)
-class _Meta(Read):
+class _Meta(LastRead):
     digest: tuple[int, int] | None = None  # of what is loaded; None: nobody knows
     suspects: dict[bytes, bytes] = field(default_factory=dict)  # key -> newest ballot that somebody lacked
     heard: tuple[NodeId, ...] = ()  # owners that answered in the last look
@@ -92,7 +93,8 @@ class Surveyor:
             look.at = float("-inf")
         self._fragments.hurry()
 
-    async def look(self, topology: Topology) -> None:
+    async def look(self, topology: Topology) -> bool:
+        """False: no member answers, so it says nothing of the data."""
         self.stats = await self._ask_all(topology)
         self.inventory.set_cluster(topology, self.stats)
         self.inventory.begin_look()
@@ -120,6 +122,7 @@ class Surveyor:
         self.inventory.end_look()
         await self._judge()
         self.complete = True
+        return bool(self.stats)
 
     async def _judge(self) -> None:
         while not self.inventory.is_judged:

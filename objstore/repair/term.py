@@ -19,16 +19,13 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
-from functools import partial
 
 import msgspec
 
-from objstore.cluster.bootstrap import spares
 from objstore.cluster.detector import FailureDetector, Health, Status
 from objstore.cluster.directory import Directory
 from objstore.cluster.port import DAMAGE, MAP_KEY, SURVEY_KEY, Coordinator
 from objstore.cluster.topology import read_leases
-from objstore.engine.calls import Calls, ask
 from objstore.engine.engine import Operations
 from objstore.engine.peers import Peers
 from objstore.engine.reading import BlobReader
@@ -37,19 +34,16 @@ from objstore.engine.registers import Registers
 from objstore.engine.writing import BlobWriter
 from objstore.inventory.worker import InventoryWorker
 from objstore.lifecycle.worker import LifecycleWorker
-from objstore.model import limits
-from objstore.model.cluster import ClusterMap, Level, Node, NodeLease, decode_map, is_at_least
+from objstore.model.cluster import ClusterMap, Level, NodeLease, decode_map, is_at_least
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.plan import describe
-from objstore.model.records import RegisterKey
 from objstore.model.survey import DamagePage, Survey, decode_survey, encode_damage, encode_survey
 from objstore.notify.sender import Sender
 from objstore.notify.sweeper import Sweeper
 from objstore.ports import Clock, Random
 from objstore.pulse import pause
-from objstore.register.change import Outcome
-from objstore.repair.account import Account, Picture, names_of, take_picture
+from objstore.repair.account import Account, Picture, take_picture
 from objstore.repair.antientropy import AntiEntropy
 from objstore.repair.controller import Begin, CarryOut, Continue, Drop, Replace, decide, more_out_soon, waiting_for
 from objstore.repair.damage import pages
@@ -64,9 +58,8 @@ from objstore.repair.report import Ledger
 from objstore.repair.settings import RepairSettings
 from objstore.repair.surveyor import Surveyor
 from objstore.repair.tombstones import Tombstones
-from objstore.repair.transition import Step, Transition, Versioned
+from objstore.repair.transition import Step, Transition, Versioned, release_journals
 from objstore.repair.usage import UsageBoard
-from objstore.wire.messages import Ok, RecDone
 
 log = logging.getLogger(__name__)
 
@@ -138,8 +131,9 @@ class Term:
         self._antientropy = AntiEntropy(office.peers, office.registers.settle)
         self._tombstones = Tombstones(office.peers, clock, inventory, settings.tombstone_age_s)
         self._garbage = Garbage(office.peers, office.registers, inventory, clock, settings)
-        self._transition = Transition(office.peers, office.coordinator, partial(_settle, office.registers))
+        self._transition = Transition(office.peers, office.coordinator, office.registers.settle)
         self._planning = Planning(office.coordinator, self._transition, clock)
+        self._asked: set[NodeId] = set()  # nodes, for the map that they remember
         self._held_up = ""  # why the transition does not go on
         self._rest: _Rest | None = None
         self._forgot_at = float("-inf")
@@ -196,8 +190,10 @@ class Term:
         if not self._may_act():
             return False
         shown = decode_map(entry.value) if entry is not None else None
-        if entry is None or shown is None or shown.progress < self._map.progress:  # it lost its store under us
+        unasked = leases.keys() - self._asked  # they may know a later map than anybody whom this process has met
+        if entry is None or shown is None or unasked or shown.progress < self._map.progress:
             await put_back(self._coordinator, self._directory, self._office.peers, entry)
+            self._asked |= unasked
             return False
         now = Versioned(shown, entry.revision)
         self._map = now.map
@@ -207,15 +203,18 @@ class Term:
         if self._directory.map_revision < now.revision:
             await self._directory.refresh()
         plan = await self._planning.read(now.map)
-        action = decide(now.map, self._judged(), spares(now.map, leases.values()), plan)
+        action = decide(now.map, self._judged(), leases.values(), plan)
         if isinstance(action, Begin) and more_out_soon(self._health, action.out, self._settings.out_after_s):
             return False
+        held_up = ""
         if isinstance(action, Begin):
-            return await self._took(now, await self._transition.begin(now, now.map.current.layout, action.out))
+            step = await self._transition.begin(now, now.map.current.layout, action.out)
+            if not step.held_up or plan is None or plan.state == "staged":
+                return await self._took(now, step)
+            held_up, action = step.held_up, CarryOut(plan)  # it may bring the nodes that are missing
         if isinstance(action, Replace):
             lease = action.new
-            node = Node(lease.id, lease.name, lease.zone, lease.capacity_bytes)
-            step = await self._transition.replace(now, action.old, node)
+            step = await self._transition.replace(now, action.old, lease.as_member())
             if step.now.revision != now.revision:
                 self._note(f"node {lease.name} is back with an empty disk and takes its old place under a new identity")
             return await self._took(now, step)
@@ -225,6 +224,8 @@ class Term:
             step = await self._planning.carry_out(now, action.plan, leases, self._survey_since)
             if step.now.revision != now.revision:
                 self._note(f"the plan begins: {', '.join(map(describe, action.plan.changes))}")
+            else:
+                step = Step(now, step.held_up or held_up)
             return await self._took(now, step)
         if isinstance(action, Continue):
             return await self._took(now, await self._transition.advance(now))
@@ -245,7 +246,7 @@ class Term:
             return False
         self._map = after = step.now.map
         if before.map.next is None and after.next is not None:
-            self._note(f"layout {after.next.epoch} begins; out: {names_of(after, after.next.out) or 'none'}")
+            self._note(f"layout {after.next.epoch} begins; out: {after.names_of(after.next.out) or 'none'}")
         elif after.next is None:
             self._note(f"layout {after.current.epoch} holds")
             self._forgot_at = float("-inf")
@@ -260,7 +261,7 @@ class Term:
         for node, health in self._health.items():
             known = before.get(node)
             if known is not None and _is_news(known.status, health.status):
-                self._note(f"node {names_of(self._map, [node])} is {health.status.value}")
+                self._note(f"node {self._map.names_of([node])} is {health.status.value}")
 
     def _judged(self) -> dict[NodeId, Health]:
         """The health of members; those whose return an operator does not wait for are out."""
@@ -297,16 +298,16 @@ class Term:
                 topology = self._directory.topology
                 if topology is not None and topology.code == self._map.code:
                     began, began_ms = self._clock.monotonic(), self._clock.wall_ms()  # later changes may be missed
-                    await self._surveyor.look(topology)
-                    self._picture = take_picture(
-                        self._inventory,
-                        began,
-                        began_ms,
-                        listed=self._surveyor.listed,
-                        told=self._surveyor.has_told_all,
-                    )
-                    self._looked.set()
-                    await self._dispatcher.trim(self._may_act)
+                    if await self._surveyor.look(topology):
+                        self._picture = take_picture(
+                            self._inventory,
+                            began,
+                            began_ms,
+                            listed=self._surveyor.listed,
+                            told=self._surveyor.has_told_all,
+                        )
+                        self._looked.set()
+                        await self._dispatcher.trim(self._may_act)
             except ObjstoreError as error:
                 log.warning("the survey was interrupted: %s", error)
             await pause(self._settings.interval_s * (RESTING if self._surveyor.rests else 1))
@@ -339,17 +340,17 @@ class Term:
         while True:
             try:
                 if self._picture is not None:
-                    self._garbage.weigh(stopped=self._dispatcher.paused)
-                    if not self._dispatcher.paused:
-                        await self._tend()
+                    self._garbage.weigh()
+                    await self._tend()
             except ObjstoreError as error:
                 log.warning("metadata repair and garbage collection wait: %s", error)
             await pause(TEND_S)
 
     async def _tend(self) -> None:
+        """A pause holds up what is repaired. What clients deleted goes: a full cluster has no other way to get room."""
         for partition, disputes in list(self._surveyor.disputes.items()):
             topology = self._directory.topology
-            if disputes and topology is not None and self._may_act():
+            if disputes and topology is not None and not self._orders.paused and self._may_act():
                 await self._antientropy.heal(topology, partition, disputes)
         topology = self._directory.topology
         if topology is not None:
@@ -448,6 +449,7 @@ class Term:
             self._dispatcher,
             self._picture,
             {node: left for node, left in silent.items() if node not in self._hurried},
+            self._at_least("reserve"),
             self._held_up,
             breaker_tripped=self._garbage.tripped,
         )
@@ -461,26 +463,6 @@ def _operations(office: Office) -> Operations:
     """What a gateway can do with buckets and objects."""
     peers = office.peers
     return Operations(office.registers, BlobWriter(peers), BlobReader(peers), office.clock, office.random)
-
-
-async def release_journals(calls: Calls, cluster_map: ClusterMap, leases: Mapping[NodeId, NodeLease]) -> None:
-    """Members that lost their index were synced by their peers before this layout held: nobody needs what they have
-    of their former lives. Only where the map has no `next` and no recovery goes on. Best effort."""
-    assert cluster_map.next is None and not cluster_map.recovering
-    for node in cluster_map.nodes:
-        lease = leases.get(node.id)
-        if lease is not None and lease.lost:
-            try:
-                await ask(calls, node.id, RecDone(), Ok, timeout_s=limits.RPC_TIMEOUT_S)
-            except ObjstoreError as error:
-                log.info("node %s still has the journal of its former life: %s", node.name, error)
-            else:
-                log.info("node %s is whole again: the journal of its former life is removed", node.name)
-
-
-async def _settle(registers: Registers, key: RegisterKey) -> None:
-    """`ports.Settle`: a change that changes nothing still runs its full round."""
-    await registers.change(key, lambda body: Outcome())
 
 
 def _last_survey(raw: bytes) -> Survey | None:

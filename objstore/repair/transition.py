@@ -25,7 +25,7 @@ changed by compare-and-swap.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -33,17 +33,19 @@ import msgspec
 from objstore.cluster.port import MAP_KEY, Coordinator
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
-from objstore.model.cluster import ClusterMap, Layout, Node, View, encode_map
+from objstore.model.cluster import ClusterMap, Layout, Node, NodeLease, View, encode_map
 from objstore.model.errors import ObjstoreError, QuorumLost, StaleEpoch
 from objstore.model.ids import NodeId
 from objstore.model.records import RegisterKey
 from objstore.placement.topology import Topology
 from objstore.register.forgetting import Look
+from objstore.register.quorum import has_majority
 from objstore.repair.controller import room_for_out
 from objstore.repair.ports import Settle
 from objstore.repair.reading import Whole, installing, look_at, pull_whole
 from objstore.wire.messages import (
     Ok,
+    RecDone,
     RegDigested,
     RegDigests,
     RegDrop,
@@ -105,21 +107,33 @@ class Transition:
         widened = msgspec.structs.replace(now, nodes=(*now.nodes, *newcomers), leaving=tuple(sorted(leaving)))
         return await self.publish(start, widened, layout, out)
 
-    async def publish(self, start: Versioned, draft: ClusterMap, layout: Layout, out: Collection[NodeId]) -> Step:
-        """As `begin`. `draft`: the map to be, but for its next view."""
+    async def publish(
+        self,
+        start: Versioned,
+        draft: ClusterMap,
+        layout: Layout,
+        out: Collection[NodeId],
+        agreed: Callable[[], Awaitable[bool]] | None = None,
+    ) -> Step:
+        """As `begin`. `draft`: the map to be, but for its next view. `agreed`: asked when all is prepared."""
         assert start.map.next is None
         room = room_for_out(draft.code, layout)
         left_out = sorted(set(out))
+        why = ""
         while True:
             view = View(start.map.current.epoch + 1, layout, tuple(left_out))
             planned = msgspec.structs.replace(draft, next=view)
             silent = await self._prepare(planned)
             if not silent:
                 break
+            nobody_else = set(silent) <= set(left_out)  # they keep their slots though they are out
             left_out = sorted({*left_out, *silent})
-            if sum(node in layout.nodes for node in left_out) > room:
-                return Step(start, f"{_names(draft, silent)} cannot be prepared to take metadata: no answer")
+            why = f"{draft.names_of(silent)} cannot be prepared to take metadata: no answer"
+            if nobody_else or sum(node in layout.nodes for node in left_out) > room:
+                return Step(start, why)
         if draft == start.map and layout == start.map.current.layout and view.out == start.map.current.out:
+            return Step(start, why)
+        if agreed is not None and not await agreed():
             return Step(start)
         topology = Topology(planned)
         same = [p for p in range(planned.partitions) if _same_owners(topology, p)]
@@ -141,7 +155,8 @@ class Transition:
         return await self.begin(start, current.layout, out, leaving=(gone,))
 
     async def _prepare(self, planned: ClusterMap) -> list[NodeId]:
-        """Make every newcomer forget. Returns those that did not confirm."""
+        """Make every newcomer forget. Returns those that did not confirm. The dead are hardly waited for, as others may
+        be back that are needed; but who only failed a call just now is asked, or it would be left out for that."""
         assert planned.next is not None
         topology = Topology(planned)
         newcomers: dict[NodeId, list[int]] = {}
@@ -155,7 +170,8 @@ class Transition:
         async def drop(node: NodeId) -> None:
             try:
                 request = RegDrop(newcomers[node], _joint_tag(planned))
-                await ask(self._calls, node, request, Ok, timeout_s=DROP_TIMEOUT_S)
+                timeout_s = DROP_TIMEOUT_S if self._calls.is_up(node) else limits.CONNECT_TIMEOUT_S
+                await ask(self._calls, node, request, Ok, timeout_s=timeout_s)
             except ObjstoreError as error:
                 log.warning("transition: node %s is not ready to take metadata: %s", node, error)
                 silent.append(node)
@@ -173,7 +189,7 @@ class Transition:
         if not left:
             return await self._finish(now)
         fenced = await self._fence(topology, left)
-        ready = [p for p in left if _has_majority(topology.meta_owners(p, now.map.current), fenced)]
+        ready = [p for p in left if has_majority(topology.meta_owners(p, now.map.current), fenced)]
         synced: list[int] = []
         reasons: dict[str, None] = {}
         if len(ready) < len(left):
@@ -307,7 +323,7 @@ class Transition:
 
         whole = [n for n, look in targets.items() if all(look.accepted(key) >= best[key][0] for key in best)]
         await in_parallel(max(1, len(whole)), whole, one)
-        if not _has_majority(new, knowing):
+        if not has_majority(new, knowing):
             rest = [node for node in targets if node not in knowing]
             await in_parallel(max(1, len(rest)), rest, one)
         _need_majority(topology, "new", new, knowing)
@@ -376,9 +392,24 @@ class Transition:
     def _missing_old(self, topology: Topology, left: Sequence[int], fenced: Collection[NodeId]) -> str:
         for partition in left:
             owners = topology.meta_owners(partition, topology.map.current)
-            if not _has_majority(owners, fenced):
+            if not has_majority(owners, fenced):
                 return _majority_lost(topology, "old", owners, fenced)
         return ""
+
+
+async def release_journals(calls: Calls, cluster_map: ClusterMap, leases: Mapping[NodeId, NodeLease]) -> None:
+    """Members that lost their index were synced by their peers before this layout held: nobody needs what they have
+    of their former lives. Only where the map has no `next` and no recovery goes on. Best effort."""
+    assert cluster_map.next is None and not cluster_map.recovering
+    for node in cluster_map.nodes:
+        lease = leases.get(node.id)
+        if lease is not None and lease.lost:
+            try:
+                await ask(calls, node.id, RecDone(), Ok, timeout_s=limits.RPC_TIMEOUT_S)
+            except ObjstoreError as error:
+                log.info("node %s still has the journal of its former life: %s", node.name, error)
+            else:
+                log.info("node %s is whole again: the journal of its former life is removed", node.name)
 
 
 def _decide(sources: Mapping[NodeId, Look]) -> tuple[dict[bytes, tuple[bytes, NodeId]], dict[bytes, None]]:
@@ -418,12 +449,8 @@ def _with_bits(cluster_map: ClusterMap, partitions: Collection[int]) -> bytes:
     return bytes(bits)
 
 
-def _has_majority(owners: Sequence[NodeId], nodes: Collection[NodeId]) -> bool:
-    return sum(node in nodes for node in owners) > len(owners) // 2
-
-
 def _need_majority(topology: Topology, which: str, owners: Sequence[NodeId], nodes: Collection[NodeId]) -> None:
-    if not _has_majority(owners, nodes):
+    if not has_majority(owners, nodes):
         raise QuorumLost(_majority_lost(topology, which, owners, nodes))
 
 
@@ -431,9 +458,5 @@ def _majority_lost(topology: Topology, which: str, owners: Sequence[NodeId], nod
     silent = [node for node in owners if node not in nodes]
     return (
         f"metadata cannot move: of {len(owners)} {which} owners of a partition only {len(owners) - len(silent)} "
-        f"answer; bring back one of {_names(topology.map, silent)}"
+        f"answer; bring back one of {topology.map.names_of(silent)}"
     )
-
-
-def _names(cluster_map: ClusterMap, nodes: Collection[NodeId]) -> str:
-    return " ".join(sorted(node.name for node in cluster_map.nodes if node.id in nodes))

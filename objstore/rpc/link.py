@@ -28,6 +28,7 @@ from objstore.wire.frames import Buffer
 
 WRITE_BUFFER_BYTES: Final = 1 * limits.MIB  # in the transport; beyond it frames wait in the queue
 _JOIN_BYTES_MAX: Final = 16 * limits.KIB  # larger buffers are not worth a copy
+_SMALL_BATCH_BYTES: Final = 32 * limits.KIB  # copied whole, which costs less than a look at each piece
 _BATCH_BYTES: Final = 256 * limits.KIB  # between looks at whether the transport wants a pause
 _MALLOC_OPTIONS: Final = (
     (-3, 2 * limits.RPC_PAYLOAD_BYTES_MAX),  # M_MMAP_THRESHOLD: smaller blocks come from the heap
@@ -166,7 +167,10 @@ class Link(asyncio.BufferedProtocol):
             if batched >= _BATCH_BYTES:
                 self._write(batch)
                 batch, batched = [], 0
-        self._write(batch)
+        if 0 < batched <= _SMALL_BATCH_BYTES and FilePart not in map(type, batch):
+            self.transport.write(b"".join(batch))  # type: ignore[arg-type]  # no part of a file
+        elif batch:
+            self._write(batch)
         self.flushed()
 
     def _write(self, batch: Sequence[Payload]) -> None:

@@ -30,10 +30,30 @@ from objstore.wire.messages import ErrorReply, Named, Reply
 
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 CLOSE_GRACE_S: Final = 1.0
+COMPLAINT_S: Final = 60.0  # between two lines in the log about the same
+_COMPLAINTS_MAX: Final = 256
 _ERROR_TEXT_MAX: Final = 4000
 _STOPPING: Final = "this process is stopping and did nothing of the request"
 
 logger = logging.getLogger(__name__)
+
+
+class Complaints:
+    """About connections, to the log: who is refused tries again, several times a second."""
+
+    def __init__(self) -> None:
+        self._said: dict[tuple[str, str], tuple[float, int]] = {}  # when last, and how often not since
+
+    def say(self, host: str, reason: str, now: float) -> None:
+        said_at, unsaid = self._said.get((host, reason), (float("-inf"), 0))
+        if now - said_at < COMPLAINT_S:
+            self._said[host, reason] = said_at, unsaid + 1
+            return
+        if len(self._said) >= _COMPLAINTS_MAX:
+            self._said.clear()
+        self._said[host, reason] = now, 0
+        more = f" (and {unsaid} more since that was last said)" if unsaid else ""
+        logger.warning("connection from %s dropped: %s%s", host, reason, more)
 
 
 @dataclass(slots=True)
@@ -51,6 +71,7 @@ class _Shared:
     tasks: dict[int, asyncio.Future[None]] = field(default_factory=dict)  # by number, of requests at work
     last_task: int = 0
     closing: bool = False
+    complaints: Complaints = field(default_factory=Complaints)
 
 
 async def serve(
@@ -94,10 +115,6 @@ class Server:
     @property
     def connections(self) -> int:
         return len(self._shared.links)
-
-    def set_cluster_id(self, cluster_id: str) -> None:
-        """For a process that joins and learns it late; new connections are checked against it."""
-        self._shared.cluster_id = cluster_id
 
     async def close(self, grace_s: float = CLOSE_GRACE_S) -> None:
         """Refuse what is new, give requests at work `grace_s` to answer, then cancel them and hang up."""
@@ -189,9 +206,8 @@ class _ServerLink(Link):
 
     def fail(self, reason: str) -> None:
         assert self.transport is not None
-        logger.warning(
-            "connection from %s dropped: %s", self.transport.get_extra_info("peername") or "this machine", reason
-        )
+        peer = self.transport.get_extra_info("peername")
+        self._shared.complaints.say(peer[0] if peer else "this machine", reason, self.loop.time())
         super().fail(reason)
 
     def on_lost(self, reason: str) -> None:

@@ -69,6 +69,10 @@ class _State(Enum):
     BROKEN = "broken"
 
 
+# What each message needs, by plain names: Python 3.11 takes as long to find a member of an Enum as to call a function.
+_OPEN, _BROKEN, _CLIENT, _SERVER = _State.OPEN, _State.BROKEN, Side.CLIENT, Side.SERVER
+_REQUEST, _REPLY = Kind.REQUEST.value, Kind.REPLY.value
+
 _Nonce = Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
 _Proof = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _ClusterId = Annotated[str, Meta(max_length=128)]
@@ -148,11 +152,11 @@ class Connection:
         self._decode: Callable[[memoryview], Any]
         self._received: Callable[[int, Any, bytes | memoryview], Event]
         if side is Side.CLIENT:
-            self._decode, self._received, self._message_kind = decode_reply, ReplyReceived, Kind.REPLY
+            self._decode, self._received, self._message_kind = decode_reply, ReplyReceived, _REPLY
             self._send_handshake(Kind.HELLO, _Hello(nonce, cluster_id))
             self._state = _State.WAIT_CHALLENGE
         else:
-            self._decode, self._received, self._message_kind = decode_request, RequestReceived, Kind.REQUEST
+            self._decode, self._received, self._message_kind = decode_request, RequestReceived, _REQUEST
             self._state = _State.WAIT_HELLO
 
     @property
@@ -175,21 +179,21 @@ class Connection:
 
     def send_request(self, id: int, request: Request, payload: Buffer = b"") -> list[Buffer]:
         """The bytes of a request; InvalidRequest if it is over a limit. The payload is referred to, not copied."""
-        assert self._side is Side.CLIENT and self._state is _State.OPEN
+        assert self._side is _CLIENT and self._state is _OPEN
         sealed = self._seals and is_sealed(request)
-        return encode_frame(Kind.REQUEST, id, encode_message(request), payload, sealed=sealed)
+        return encode_frame(_REQUEST, id, encode_message(request), payload, sealed=sealed)
 
     def send_reply(
         self, id: int, reply: Reply, payload: Buffer | FilePart = b"", *, sealed: bool = False
     ) -> Sequence[Buffer | FilePart]:
         """As `send_request`; `sealed` if the request says so. It may be called when the connection is already
         broken: nobody will read it."""
-        assert self._side is Side.SERVER and self._state in (_State.OPEN, _State.BROKEN)
+        assert self._side is _SERVER and self._state in (_OPEN, _BROKEN)
         if isinstance(payload, FilePart):
             if sealed:
-                return [sealed_head(Kind.REPLY, id, encode_message(reply), len(payload)), payload]
+                return [sealed_head(_REPLY, id, encode_message(reply), len(payload)), payload]
             payload = payload.read()
-        return encode_frame(Kind.REPLY, id, encode_message(reply), payload, sealed=sealed)
+        return encode_frame(_REPLY, id, encode_message(reply), payload, sealed=sealed)
 
     def buffer(self) -> memoryview:
         """Where the next received bytes go; never empty."""
@@ -198,12 +202,12 @@ class Connection:
     def filled(self, count: int) -> Iterator[Event]:
         """The events that `count` new bytes in `buffer()` complete, lazily: those before a defect come before its
         WireError. Exhaust it before the next call."""
-        if self.is_broken:
+        if self._state is _BROKEN:
             raise WireError("this connection has failed already")
         decode, received, message_kind = self._decode, self._received, self._message_kind
         try:
             for frame in self._reader.filled(count):
-                if frame.kind != message_kind or self._state is not _State.OPEN:
+                if frame.kind != message_kind or self._state is not _OPEN:
                     event = self._control(frame)
                     if event is not None:
                         yield event

@@ -12,7 +12,7 @@ from objstore.wire.fields import Blob, Count, Fragment, Message, Partition
 
 class FragPut(Message, frozen=True):
     """A whole envelope as payload, durable and verified before the Ok.
-    `backfill`: no new data, but a shard made again or moved: a node takes such for longer than new data (P8)."""
+    `backfill`: no new data, but a shard made again or moved: a node takes such for longer than new data."""
 
     partition: Partition
     fragment: Fragment
@@ -58,7 +58,7 @@ class FragHead(Message, frozen=True):
 
 class FragRead(Message, frozen=True):
     """Bytes [offset, offset+length) of the sealed cells (offset 0 = first byte after the header) as payload of
-    an Ok; NotFound when not held. Not verified here: the reader does (P4).
+    an Ok; NotFound when not held. Not verified here: the reader does (INV-10).
     `backfill`: no client waits for it, a shard is made again or moved."""
 
     fragment: Fragment

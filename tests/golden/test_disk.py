@@ -145,11 +145,13 @@ def read_mirror(raw: bytes) -> object:
 IDENTITY = identity.Identity(NODE, CLUSTER, 10)
 KEPT = Kept(41, 3.0, {"cluster": b"\0" * 8 + b"{}", "map": b"\0" * 8 + b"map"})
 JOURNAL = journal_format.Header(CLUSTER, NODE, 7, SALT)
+WRITES = [("frag", b"new", b"row"), ("part", b"gone", None)]
 RECORDS: dict[str, tuple[object, bytes]] = {
     "value": (
         Value(3, 8, KEY, HIGH.pack(), b"listing", b"state", b"data"),
         journal_format.encode_value(3, 8, KEY, HIGH.pack(), b"listing", b"state", b"data"),
     ),
+    "indexed": (journal_format.Indexed(WRITES), journal_format.encode_indexed(WRITES)),
     "drop": (Drop(3, 8), journal_format.encode_drop(3, 8)),
     "fence": (Fence(3, 8), journal_format.encode_fence(3, 8)),
     "floor": (Floor(3, LOW.pack()), journal_format.encode_floor(3, LOW.pack())),

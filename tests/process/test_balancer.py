@@ -184,6 +184,7 @@ def test_one_of_each_role_is_restarted_and_no_request_fails(balanced: Balanced) 
 
 
 @pytest.mark.long
+@pytest.mark.timeout(400)  # 24 restarts under load
 def test_every_process_is_restarted_twice_and_no_request_fails(balanced: Balanced) -> None:
     cluster, client, _ = balanced
     names = [*cluster.node_names, "r1", "r2", "c1", "g1", "g2"]

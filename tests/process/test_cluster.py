@@ -13,8 +13,8 @@ import pytest
 from botocore.config import Config
 
 from objstore.admin.status import Status
-from objstore.local.folder import Folder
-from objstore.local.supervisor import StartFailed
+from objstore.local.folder import Folder, Shape, State, process_ticks, write_private
+from objstore.local.supervisor import Member, StartFailed, Supervisor
 from objstore.testing import tree
 from objstore.testing.cluster import LocalCluster
 from objstore.testing.traffic import Traffic
@@ -184,6 +184,29 @@ def test_a_process_that_cannot_start_says_why_and_nothing_is_left(tmp_path: Path
     lock = Folder(tmp_path).lock()
     assert lock is not None
     os.close(lock)
+
+
+def test_a_process_that_others_leave_no_core_is_waited_for_and_one_that_hangs_is_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both need longer to start than they may."""
+
+    def start(folder: Path) -> list[str]:
+        made, told = Folder(folder), list[str]()
+        made.create()
+        write_private(made.config, f'[cluster]\nsecret = "{"s" * 32}"\n'.encode())
+        state = State("test", os.getpid(), process_ticks(os.getpid()), Shape(4, "2+1", 4))
+        supervisor = Supervisor(made, state, report=lambda member, text: told.append(text), start_timeout_s=0.01)
+        try:
+            supervisor.start_all([Member("c1", "coordinator")])
+        finally:
+            supervisor.close(force=True)
+        return told
+
+    with pytest.raises(StartFailed, match="c1 did not become ready within 0 s"):
+        start(tmp_path / "hangs")
+    monkeypatch.setattr("objstore.local.supervisor.starved_s", lambda pid: 60.0)
+    assert [text for text in start(tmp_path / "starved") if "waiting for c1" in text]
 
 
 def test_what_kept_a_process_from_starting_before_is_not_told_again(tmp_path: Path) -> None:

@@ -47,7 +47,8 @@ def read_everything(client: S3Client) -> None:
             first = chance.randrange(len(data))
             last = min(len(data) - 1, first + chance.choice((0, 1, 4096, 300_000)))
             answer = client.request("GET", f"/rot/{key}", headers={"Range": f"bytes={first}-{last}"})
-            assert (answer.status, answer.body) == (206, data[first : last + 1]), (key, first, last)
+            is_right = (answer.status, answer.body) == (206, data[first : last + 1])  # pytest would show the whole body
+            assert is_right, (key, first, last, answer.status, answer.body[:500])
 
 
 def flip(cluster: LocalCluster) -> None:

@@ -1,4 +1,4 @@
-"""A file system that really fills up: refused at once, in clear words; deletes go on, the space comes back (P8)."""
+"""A file system that really fills up: refused at once, in clear words; deletes go on, the space comes back."""
 
 from __future__ import annotations
 

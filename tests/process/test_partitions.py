@@ -168,6 +168,15 @@ def test_a_leader_of_repair_cut_off_from_the_coordinator_alone_does_no_harm(clus
 
 
 @pytest.mark.long
+def test_a_leader_of_repair_that_reaches_no_node_lets_the_other_one_lead(cluster: NetCluster) -> None:
+    """The coordinator would let it lead for ever, and nothing would be repaired."""
+    leader = cluster.wait(lambda status: status.leader is not None, 30).leader
+    assert leader is not None
+    with cluster.network.blocked(*both_ways([leader], cluster.nodes)):
+        cluster.wait(lambda status: status.leader not in (None, leader), 40)
+
+
+@pytest.mark.long
 def test_a_gateway_that_misses_a_layout_change_fails_no_request(cluster: NetCluster) -> None:
     """Where the registers of n4 are now the coordinator cannot tell it, so it learns that from the other nodes."""
     with under_load(cluster, "stale", "g1", "g2") as load:

@@ -69,7 +69,7 @@ def test_orders_are_followed_and_shown(shared: LocalCluster) -> None:
 
 
 def test_wrong_orders_are_refused_with_a_word_on_what_is_right(shared: LocalCluster) -> None:
-    assert "for example 90s" in objstore(shared, "repair", "pause", "soon", code=2)
+    assert "is no duration" in objstore(shared, "repair", "pause", "soon", code=2)
     assert '"auto" or "unlimited", or default' in objstore(shared, "repair", "budget", "fast", code=2)
     assert "write BUCKET/KEY" in objstore(shared, "repair", "now", "photo", code=2)
     assert "does not exist" in objstore(shared, "damage", "show", "no-such-bucket/key", code=1)

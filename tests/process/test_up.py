@@ -120,6 +120,13 @@ def test_after_kill_9_of_all_processes_up_starts_the_same_cluster(objstore: Objs
     wait_healthy(objstore)
 
 
+def test_a_gateway_that_died_is_not_missed_once_up_was_asked_for_fewer(objstore: Objstore, tmp_path: Path) -> None:
+    assert objstore(*UP_FEW, "--gateways", "2").returncode == 0
+    os.kill(state_of(tmp_path).pid, signal.SIGKILL)  # all others follow
+    assert objstore("up", "--detach", "--gateways", "1").returncode == 0
+    assert [gateway["name"] for gateway in status_of(objstore)["gateways"]] == ["g1"]
+
+
 @pytest.mark.long
 def test_a_remembered_port_that_is_busy_is_passed_over_and_said(objstore: Objstore, tmp_path: Path) -> None:
     assert objstore(*UP_FEW).returncode == 0
@@ -163,7 +170,7 @@ def test_a_coordinator_whose_folder_was_removed_stops_and_comes_back_as_that_of_
 ) -> None:
     assert objstore(*UP_FEW).returncode == 0
     wait_healthy(objstore)
-    shutil.rmtree(tmp_path / "data" / "data" / "c1")
+    shutil.rmtree((tmp_path / "data" / "data" / "c1").rename(tmp_path / "gone"))  # at once: it goes on writing there
     deadline = time.monotonic() + 30
     while next(member for member in state_of(tmp_path).members if member.name == "c1").condition != "ended":
         assert time.monotonic() < deadline, "it goes on without its data"

@@ -26,7 +26,7 @@ from objstore.model.clock import Ballot, BallotClock
 from objstore.model.ids import BlobId, BucketId
 from objstore.model.manifest import BlobRef
 from objstore.model.records import ABSENT, RegisterKey, Space, Value
-from objstore.ports import Buffer
+from objstore.ports import Buffer, Clock
 from objstore.register.change import Change, apply
 
 READ_CHUNK = 64 * limits.KIB
@@ -34,10 +34,10 @@ READ_CHUNK = 64 * limits.KIB
 
 class MemoryEngine(Operations):
     def __init__(self, usage: UsageSource | None = None) -> None:
-        blobs = _Blobs()
+        blobs = MemoryBlobs()
         self.stored = blobs.bytes  # as they lie there
         clock = SystemClock()
-        registers = cast(Registers, _Registers(clock))
+        registers = cast(Registers, MemoryRegisters(clock))
         super().__init__(registers, cast(BlobWriter, blobs), cast(BlobReader, blobs), clock, _Random(), usage)
 
     async def reach(self) -> Reach:
@@ -52,31 +52,34 @@ class _Random:
         return random.uniform(low, high)
 
 
-class _Registers:
+class MemoryRegisters:
     """As `Registers`, of one process."""
 
-    def __init__(self, clock: SystemClock) -> None:
-        self._values: dict[RegisterKey, Value] = {}
+    def __init__(self, clock: Clock) -> None:
+        self.values: dict[RegisterKey, Value] = {}
         self._clock = clock
         self._ballots = BallotClock(1)
 
+    def peek(self, key: RegisterKey) -> None:
+        """Every read has to wait."""
+
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         await asyncio.sleep(0)
-        return self._values.get(key, ABSENT)
+        return self.values.get(key, ABSENT)
 
     async def change(
         self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
     ) -> bytes:
         await asyncio.sleep(0)
         self._ballots.observe(Ballot(max(above, born or 0), 0))
-        old = self._values.get(key, ABSENT)
+        old = self.values.get(key, ABSENT)
         ballot = self._ballots.next(self._clock.wall_ms())
         decision = apply(old, change, op or os.urandom(16), ballot, None, born)
         if decision.error is not None:
             raise decision.error
         if decision.value is not None:
             data = decision.joined(old.data) if decision.keep_data else decision.value.data
-            self._values[key] = decision.value._replace(data=data)
+            self.values[key] = decision.value._replace(data=data)
         return decision.result
 
     def id_ms(self) -> int:
@@ -91,12 +94,12 @@ class _Registers:
         end: bytes = b"",
         expect: int = limits.LIST_PAGE_MAX,
     ) -> _Scan:
-        return _Scan(self._values, bucket, space, start, end)
+        return _Scan(self.values, bucket, space, start, end)
 
     async def scan_all(
         self, bucket: BucketId, space: Space, *, start: bytes = b"", end: bytes = b"", limit: int | None = None
     ) -> list[tuple[bytes, bytes]]:
-        return list(_Scan(self._values, bucket, space, start, end).rest())[:limit]
+        return list(_Scan(self.values, bucket, space, start, end).rest())[:limit]
 
 
 class _Scan:
@@ -127,7 +130,7 @@ class _Scan:
             self._at += 1
 
 
-class _Blobs:
+class MemoryBlobs:
     """As `BlobWriter` and `BlobReader`."""
 
     cluster_id = "memory"

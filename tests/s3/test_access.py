@@ -31,6 +31,7 @@ class World(NamedTuple):
     url: str
     root: Any
     identities: Identities
+    engine: MemoryEngine
 
     def run(self, work: Any) -> Any:
         return asyncio.run(work)
@@ -62,7 +63,7 @@ def world() -> Iterator[World]:
     engine = MemoryEngine()
     identities = Identities(engine.registers, SystemClock(), SystemRandom(), b"the secret of a cluster")
     with local_gateway(engine, settings(identities=identities)) as gateway:
-        made = World(gateway.url, None, identities)
+        made = World(gateway.url, None, identities, engine)
         made = made._replace(root=made.client(ACCESS_KEY, SECRET_KEY))
         made.root.create_bucket(Bucket="mine")
         made.root.put_object(Bucket="mine", Key="a/x", Body=b"x", Tagging="kind=open")
@@ -107,6 +108,8 @@ def test_built_in_policies(world: World) -> None:
     assert error_code(both.put_bucket_policy, Bucket="mine", Policy=policy(
         allow("s3:*", ARN + "mine", Principal="*"))) == "AccessDenied"  # fmt: skip
     admin.create_bucket(Bucket="bosses")
+    owners = [world.run(world.engine.get_bucket(name)).owner for name in ("mine", "bosses")]
+    assert owners == ["root", "user/boss"], "an operator sees who made a bucket"
 
 
 def test_what_is_taken_away_is_gone(world: World) -> None:
@@ -178,6 +181,27 @@ def test_conditions_variables_and_copies(world: World) -> None:
     assert error_code(user.copy_object, **copy) == "AccessDenied"
 
 
+def test_tags_of_a_copy_need_leave_as_if_they_were_read_and_given(world: World) -> None:
+    """Else who may give none could take any that an object has, and read what is hidden from him at the copy."""
+    plain = allow(["s3:GetObject", "s3:PutObject"], f"{ARN}mine/*")
+    reads = allow("s3:GetObjectTagging", f"{ARN}mine/a/*")
+    open_only = {"StringEquals": {"s3:RequestObjectTag/kind": "open"}}
+    gives = allow("s3:PutObjectTagging", f"{ARN}mine/home/*", Condition=open_only)
+    tagged = {"Bucket": "mine", "Key": "home/copy", "CopySource": "mine/a/x"}
+    for number, (statements, allowed) in enumerate(
+        (([plain], False), ([plain, reads], False), ([plain, gives], False), ([plain, reads, gives], True))
+    ):
+        name = f"user{number}"
+        world.run(world.identities.put_policy(name, policy(*statements).encode()))
+        user = world.user(name, name)
+        if allowed:
+            user.copy_object(**tagged)
+        else:
+            assert error_code(user.copy_object, **tagged) == "AccessDenied"
+        user.copy_object(**tagged | {"CopySource": "mine/b/y"})  # has none
+        user.copy_object(**tagged, TaggingDirective="REPLACE")  # by none
+
+
 def test_tags_and_versions_that_decide_are_those_of_the_version_that_is_asked_for(world: World) -> None:
     """Also where it is the source of a copy, and where a tag stands in a variable."""
     world.root.put_bucket_versioning(Bucket="mine", VersioningConfiguration={"Status": "Enabled"})
@@ -198,7 +222,7 @@ def test_tags_and_versions_that_decide_are_those_of_the_version_that_is_asked_fo
                 assert error_code(call, **asked) == "AccessDenied"
     by_version = allow("s3:*Object*", f"{ARN}mine/*", Condition={"StringEquals": {"s3:VersionId": newest}})
     by_name = allow("s3:Get*", f"{ARN}mine/home/${{s3:ExistingObjectTag/of}}")
-    write = allow("s3:PutObject", f"{ARN}mine/*")
+    write = allow(["s3:PutObject", "s3:PutObjectTagging"], f"{ARN}mine/*")
     world.run(world.identities.put_policy("narrow", policy(by_version, by_name, write).encode()))
     user = world.user("fritz", "narrow")
     user.get_object(Bucket="mine", Key="home/v", VersionId=newest)
@@ -315,7 +339,7 @@ def test_ownership_controls(world: World) -> None:
 def test_secrets_are_not_in_registers(world: World) -> None:
     world.run(world.identities.create_user("zoe"))
     _, secret = world.run(world.identities.create_key("zoe"))
-    values = world.identities._registers._values  # type: ignore[attr-defined]
+    values = world.identities._registers.values  # type: ignore[attr-defined]
     assert any(b"zoe" in value.state for value in values.values())
     assert not any(secret.encode() in value.state + value.listing + value.data for value in values.values())
 

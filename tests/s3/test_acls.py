@@ -236,7 +236,7 @@ def test_an_object_that_comes_in_place_of_a_public_one_is_not_shown() -> None:
         return info
 
     with local_gateway(engine) as gateway:
-        world = World(gateway.url, None, Identities(engine.registers, SystemClock(), SystemRandom(), b"secret"))
+        world = World(gateway.url, None, Identities(engine.registers, SystemClock(), SystemRandom(), b"secret"), engine)
         world = world._replace(root=world.client(ACCESS_KEY, SECRET_KEY))
         world.root.create_bucket(Bucket="open", ACL="public-read")
         world.root.put_object(Bucket="open", Key="k", Body=b"public", ACL="public-read")

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import hashlib
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
 
+from objstore.adapters.randomness import SystemRandom
+from objstore.engine.rekeying import look
+from objstore.engine.types import VersionPage
+from objstore.model.sealed import KeyRing
+from tests.s3.conftest import Endpoint, make_client
+from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
+from tests.s3.memory_engine import MemoryEngine
 from tests.s3.wire import Wire
 
 KEY = bytes(range(100, 132))
@@ -235,6 +245,37 @@ def test_in_a_bucket_that_encrypts_a_plain_copy_to_itself_does_so_too(s3: Any, b
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=default())
     s3.copy_object(Bucket=bucket, Key="k", CopySource=f"{bucket}/k")
     assert s3.head_object(Bucket=bucket, Key="k")["ServerSideEncryption"] == "AES256"
+
+
+@contextmanager
+def served(engine: MemoryEngine, ring: KeyRing) -> Iterator[tuple[Any, LocalGateway]]:
+    with local_gateway(engine, settings(encryption=ring)) as gateway:
+        s3 = make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))
+        yield s3, gateway
+        s3.close()
+
+
+def test_a_rename_hides_no_object_from_who_asks_what_is_under_an_old_key() -> None:
+    """Its old name was still to be looked at, its new one was. Told of none, the operator takes the old key away."""
+    old, new = {"old": b"o" * 32}, {"new": b"n" * 32}
+    engine = MemoryEngine()
+    with served(engine, KeyRing("old", old)) as (s3, _):
+        s3.create_bucket(Bucket="photos")
+        s3.put_object(Bucket="photos", Key="z", Body=b"x", ServerSideEncryption="AES256")
+    with served(engine, KeyRing("new", old | new)) as (s3, gateway):
+        listed = engine.list_versions
+
+        async def slow(*names: str, **more: Any) -> VersionPage:
+            page = await listed(*names, **more)
+            await asyncio.to_thread(s3.rename_object, Bucket="photos", Key="a", RenameSource="z")
+            return page
+
+        engine.list_versions = slow  # type: ignore[method-assign]
+        looking = look(engine, KeyRing("new", old | new), SystemRandom(), rewrap=False, tell=lambda _: None)
+        census = asyncio.run_coroutine_threadsafe(looking, gateway.loop).result(30)
+        assert not census.by_key["old"]
+    with served(engine, KeyRing("new", new)) as (s3, _):
+        assert body_of(s3, "photos", "a") == b"x"
 
 
 def default(algorithm: str = "AES256", **more: Any) -> dict[str, Any]:

@@ -11,8 +11,10 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
+from objstore.cli.migrate import _forget_deleted
 from objstore.engine.adopting import AlreadyHere, MigrationOver, Original
 from objstore.migrate import client as client_module
+from objstore.model.errors import Conflict, QuorumLost
 from tests.s3.migration import BUCKET, Migration, error_of, migration
 
 PART = 5 << 20
@@ -364,14 +366,14 @@ async def _one(data: bytes, before: Any) -> Any:
     yield data
 
 
+async def _adopt(moving: Migration, before: Any) -> None:
+    original = Original(3, "0" * 32, 1000, {})
+    await moving.engine.adopt_object(BUCKET, "k", _one(b"old", before), original, bytes(16), verify=lambda _: None)
+
+
 def adopted(moving: Migration, before: Any) -> None:
     """A copy of "k" during which `before` happens, after everything was looked at and before the commit."""
-
-    async def copy() -> None:
-        original = Original(3, "0" * 32, 1000, {})
-        await moving.engine.adopt_object(BUCKET, "k", _one(b"old", before), original, bytes(16), verify=lambda _: None)
-
-    moving.run(copy())
+    moving.run(_adopt(moving, before))
 
 
 def test_a_write_during_the_copy_wins(moving: Migration) -> None:
@@ -415,21 +417,37 @@ def test_the_end_of_the_migration_during_the_copy_wins(moving: Migration) -> Non
     assert moving.keys_here() == []
 
 
-def test_a_copy_that_commits_after_the_end_is_taken_back(moving: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Between the last look and the commit: then a delete has left no mark."""
+@pytest.mark.parametrize("event", ["deleted", "copied by another and deleted", "stopped"])
+def test_a_copy_that_stood_still_until_the_migration_was_over_does_not_come(
+    moving: Migration, monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    """It stood between its last look at the bucket and the commit, and its gateway dies right after that."""
     moving.begin()
-    registers = moving.engine.registers
-    change = registers.change
+    engine, looks = moving.engine, 0
+    change, get = engine.registers.change, engine._buckets.get
+
+    async def counted(*rest: Any, **options: Any) -> Any:
+        nonlocal looks
+        looks += 1
+        return await get(*rest, **options)
 
     async def late(key: Any, *rest: Any, **options: Any) -> bytes:
-        if key.name == b"k":
-            monkeypatch.setattr(registers, "change", change)
-            await moving.engine.configure_bucket(BUCKET, _without_origin)
-            await moving.engine.delete_object(BUCKET, "k")
-        return await change(key, *rest, **options)
+        if key.name != b"k" or looks < 2:
+            return await change(key, *rest, **options)
+        monkeypatch.undo()
+        if event.startswith("copied"):
+            await _adopt(moving, _nothing)
+        await engine.configure_bucket(BUCKET, _without_origin)
+        if event == "stopped":
+            assert await _forget_deleted(engine, BUCKET, key.bucket) == 1  # type: ignore[arg-type]
+        else:
+            await engine.delete_object(BUCKET, "k")
+        await change(key, *rest, **options)
+        raise QuorumLost("dies")
 
-    monkeypatch.setattr(registers, "change", late)
-    with pytest.raises(MigrationOver):
+    monkeypatch.setattr(engine.registers, "change", late)
+    monkeypatch.setattr(engine._buckets, "get", counted)
+    with pytest.raises(Conflict):
         adopted(moving, _nothing)
     assert moving.keys_here() == []
 

@@ -6,10 +6,12 @@ import hashlib
 import os
 import urllib.error
 import urllib.request
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import msgspec
 import pytest
 from aiohttp.web import StreamResponse
 from botocore.auth import S3SigV4QueryAuth
@@ -19,6 +21,7 @@ from botocore.exceptions import ClientError
 
 from gateway.handlers import responses
 from gateway.handlers.call import Call
+from objstore.ports import Buffer
 from tests.s3.conftest import Endpoint, make_client
 from tests.s3.errors import error_code, status_of
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, local_gateway
@@ -222,6 +225,44 @@ def test_a_copy_to_itself_that_names_the_storage_class_makes_an_object_new(s3: A
     s3.copy_object(Bucket=bucket, Key="k", CopySource=f"{bucket}/k", StorageClass="STANDARD")
     got = s3.get_object(Bucket=bucket, Key="k")
     assert (got["Body"].read(), got["Metadata"]) == (b"x", {"a": "1"})
+
+
+@pytest.mark.parametrize("meanwhile", ["write", "tags", "delete"])
+def test_a_copy_to_itself_undoes_nothing_that_others_have_done_meanwhile(meanwhile: str) -> None:
+    """Many clients change metadata in this way: what was acknowledged while they did must not be lost by it."""
+    engine = MemoryEngine()
+    read, waiting = engine.read, [meanwhile]
+
+    async def slow(*what: Any) -> AsyncIterator[Buffer]:
+        async for piece in read(*what):
+            yield piece
+        match waiting.pop() if waiting else "":
+            case "write":
+                await engine.put_object("bkt", "k", whole_body(b"newer"), 5, {})
+            case "tags":
+                await engine.amend_object("bkt", "k", None, lambda it: msgspec.structs.replace(it, tags={"a": "1"}))
+            case "delete":
+                await engine.delete_object("bkt", "k")
+
+    engine.read = slow
+    with local_gateway(engine) as gateway:
+        client = make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))
+        client.create_bucket(Bucket="bkt")
+        client.put_object(Bucket="bkt", Key="k", Body=b"old")
+        what = {"Bucket": "bkt", "Key": "k", "CopySource": "bkt/k", "MetadataDirective": "REPLACE"}
+        if meanwhile == "delete":
+            assert error_code(client.copy_object, **what) == "NoSuchKey"
+        else:
+            client.copy_object(**what, Metadata={"b": "2"})
+            answer = client.get_object(Bucket="bkt", Key="k")
+            expected = (b"newer", 0) if meanwhile == "write" else (b"old", 1)
+            assert (answer["Body"].read(), answer.get("TagCount", 0)) == expected
+            assert answer["Metadata"] == {"b": "2"}
+        client.close()
+
+
+async def whole_body(data: bytes) -> AsyncIterator[Buffer]:
+    yield data
 
 
 def test_a_copy_obeys_conditions_on_source_and_destination(s3: Any, bucket: str) -> None:

@@ -112,5 +112,5 @@ def test_requests_are_counted_and_checks_of_health_are_not() -> None:
         }
         assert traffic.bytes_in == 5
         assert traffic.bytes_out >= 5
-        assert traffic.durations["GetObject"].count == traffic.first_bytes["GetObject"].count == 3
+        assert sum(traffic.durations["GetObject"].counts) == sum(traffic.first_bytes["GetObject"].counts) == 3
         assert traffic.in_flight == 0

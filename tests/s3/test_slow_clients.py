@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 
+from gateway import app
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.wire import Wire
@@ -43,6 +46,21 @@ def rest_of(connection: socket.socket) -> bytes:
 def test_a_head_that_does_not_come_ends_the_connection(gateway: LocalGateway, begun: bytes) -> None:
     with connected(gateway) as connection:
         connection.sendall(begun)
+        assert rest_of(connection) == b""
+
+
+def test_nor_does_it_stay_where_the_gateway_was_busy_when_it_came(
+    gateway: LocalGateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its time is over before anything waits for a head."""
+    made = app._Connection.connection_made
+
+    def made_late(self: app._Connection, transport: asyncio.BaseTransport) -> None:
+        made(self, transport)
+        time.sleep(0.5)
+
+    monkeypatch.setattr(app._Connection, "connection_made", made_late)
+    with connected(gateway) as connection:
         assert rest_of(connection) == b""
 
 

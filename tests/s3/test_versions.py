@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+from collections import Counter
 from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.s3.conftest import Endpoint, make_client
 from tests.s3.errors import error_code, status_of
+from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, local_gateway
+from tests.s3.memory_engine import MemoryEngine
 
 NO_SUCH = "0" * 32
 
@@ -208,3 +213,27 @@ def test_many_are_deleted_at_once_with_and_without_their_ids(s3: Any, bucket: st
 @pytest.mark.parametrize("version", ["x", "", "NULL"])
 def test_a_version_id_that_cannot_be_is_an_invalid_argument(s3: Any, bucket: str, version: str) -> None:
     assert error_code(s3.delete_object, Bucket=bucket, Key="k", VersionId=version) == "InvalidArgument"
+
+
+def test_many_versions_of_a_key_are_deleted_one_after_the_other_and_other_keys_meanwhile() -> None:
+    """All versions of a key are in one register. Who changes it 32 times at once on a busy cluster gets nowhere."""
+    engine = MemoryEngine()
+    delete, under_way, most = engine.delete_object, Counter[str](), Counter[str]()
+
+    async def counted(bucket: str, key: str, *rest: Any, **options: Any) -> Any:
+        for name in (key, "all"):
+            under_way[name] += 1
+            most[name] = max(most[name], under_way[name])
+        await asyncio.sleep(0.01)
+        under_way.subtract((key, "all"))
+        return await delete(bucket, key, *rest, **options)
+
+    engine.delete_object = counted  # type: ignore[method-assign]
+    with local_gateway(engine) as gateway:
+        s3 = make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))
+        s3.create_bucket(Bucket="bkt")
+        enable(s3, "bkt")
+        named = [{"Key": key, "VersionId": put(s3, "bkt", key, b"x")} for _ in range(10) for key in ("a", "b", "c")]
+        assert len(s3.delete_objects(Bucket="bkt", Delete={"Objects": named})["Deleted"]) == 30
+        assert versions(s3, "bkt") == []
+    assert most == {"a": 1, "b": 1, "c": 1, "all": 3}

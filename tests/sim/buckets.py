@@ -74,7 +74,6 @@ async def meddle(work: Workload) -> None:
     except (BucketAlreadyExists, BucketNotEmpty, NoSuchKey, NoSuchBucket) as error:
         if kind == "put" and isinstance(error, NoSuchBucket):
             work.ghosts.add(str(value))  # it may lie in a bucket that is no more, which gateways remember for CACHE_S
-            return
         op = BucketOp(kind, start, history.now(), value, type(error).__name__)
     except GivenUp:
         return

@@ -62,7 +62,7 @@ async def verify_fragments(cluster: SimCluster, is_expected: Callable[[SimNode, 
     for machine in members(cluster):
         service = machine.service
         assert service is not None
-        for fragment, _ in machine.kv.scan(index.FRAG, b""):
+        for fragment, _ in machine.fragment_rows():
             try:
                 await service.handle(FragVerify(fragment), b"")
             except NotFound:
@@ -80,7 +80,7 @@ def held_fragments(cluster: SimCluster) -> dict[tuple[NodeId, bytes], None]:
         (machine.service.id, fragment): None
         for machine in members(cluster)
         if machine.service is not None
-        for fragment, _ in machine.kv.scan(index.FRAG, b"")
+        for fragment, _ in machine.fragment_rows()
     }
 
 

@@ -26,14 +26,16 @@ from objstore.engine.peers import Peers
 from objstore.model.cluster import ErasureCode, NodeLease, decode_map, encode_lease
 from objstore.model.errors import Fatal, Unavailable
 from objstore.model.survey import Survey, decode_survey
-from objstore.node import damage
+from objstore.node import damage, index
+from objstore.node.overlaid import Overlaid
 from objstore.node.pace import QUICK_S
 from objstore.node.sealed import SealedKV
 from objstore.node.service import COUNTED, INDEX, TABLES, NodeService, open_node
 from objstore.notify.sender import Sender
-from objstore.ports import DamagedKV
+from objstore.ports import DamagedKV, Rows
 from objstore.repair.service import Repairer
 from objstore.repair.settings import RepairSettings
+from tests.sim.boards import SimBoards
 from tests.sim.disk import SimDisk
 from tests.sim.kv import SimKV
 from tests.sim.loop import SimLoop, in_process
@@ -63,6 +65,10 @@ class SimClock:
 
 class Gone(Exception):
     """The gateway died before it answered: whoever asked does not know what came of it."""
+
+
+def collect_nothing() -> None:
+    """Runs do without the cycle collector: see tests/sim/loop.py."""
 
 
 class SimRandom:
@@ -101,6 +107,11 @@ class SimNode:
         """What is in the store, to look at."""
         return SealedKV(self.kv, COUNTED)
 
+    def fragment_rows(self) -> Rows:
+        """Of all that it holds: those of the store, unverified, and while it runs those that wait for that."""
+        waiting = self.service._commits.ahead if self.service is not None else {}
+        return Overlaid(self.kv, waiting).scan(index.FRAG, b"")
+
     def open_index(self) -> None:
         """What `objstore.cli.store` does: a damaged store is set aside."""
         try:
@@ -133,6 +144,7 @@ class SimCluster:
     sender: Callable[[str], Sender] | None = None  # of event notifications, for each repairer
     repair: dict[str, float] = field(default_factory=dict)  # settings of the repairers that differ from `settings`
     quick: frozenset[str] = frozenset()  # nodes that do on the event loop what takes little time
+    boards: SimBoards | None = None  # None: no node is on the machine of a gateway
 
     def __post_init__(self) -> None:
         loop = asyncio.get_running_loop()
@@ -241,6 +253,8 @@ class SimCluster:
             has_share=directory.gives_share,
         )
         machine.service = service
+        if self.boards is not None:
+            service.show_changes_on(self.boards.offer(machine.name, service.id))
         self.network.listen(machine.name, machine.name, service)
         lease = NodeLease(
             service.id, machine.name, machine.zone, machine.name, 1 << 30, 0, 1 << 30, machine.boots, "sim"
@@ -282,7 +296,9 @@ class SimCluster:
         transport = SimTransport(self.network, process)
         chance = self._chance(process)
         sender = self.sender(process) if self.sender is not None else None
-        repairer = Repairer(coordinator, directory, transport, clock, chance, self.settings(), process, sender)
+        repairer = Repairer(
+            coordinator, directory, transport, clock, chance, self.settings(), process, sender, free=collect_nothing
+        )
         repairer.start()
         self.repairers[index : index + 1] = [repairer]
 
@@ -297,7 +313,7 @@ class SimCluster:
             except Unavailable:
                 continue  # the coordinator is away
         peers = Peers(directory, SimTransport(self.network, process), clock)
-        engine = Engine(peers, clock, self._chance(process), cache_bytes=CACHE_BYTES * (index % 2))
+        engine = Engine(peers, clock, self._chance(process), cache_bytes=CACHE_BYTES * (index % 2), boards=self.boards)
         self.engines[index : index + 1] = [engine]
         self.ready[process] = None
 
@@ -376,6 +392,8 @@ class SimCluster:
     def stop(self, process: str, *, dark: bool = False) -> None:
         """SIGKILL of any process."""
         self.network.unlisten(process)
+        if self.boards is not None:
+            self.boards.end(process)
         if dark:
             self.network.dark.add(process)
         self.thaw(process)

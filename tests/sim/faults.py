@@ -237,7 +237,7 @@ class Faults:
     def _spoil(self, fault: Fault, *, cut: bool) -> bool:
         """Flip a byte of one fragment, or cut a volume from there on."""
         machine = self._machine(fault.who)
-        held = [(key, index.unpack(row)) for key, row in machine.kv.scan(index.FRAG, b"")]
+        held = [(key, index.unpack(row)) for key, row in machine.fragment_rows()]
         held = [(key, one) for key, one in held if not self._is_cut(machine, one.extent)]
         if not held:
             return False

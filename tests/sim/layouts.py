@@ -13,7 +13,7 @@ from objstore.cluster import topology
 from objstore.cluster.port import MAP_KEY, Coordinator
 from objstore.cluster.topology import Outlook
 from objstore.model.cluster import ClusterMap, decode_map
-from objstore.model.errors import Conflict, InvalidRequest, ObjstoreError
+from objstore.model.errors import InvalidRequest, ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.model.plan import Add, Change, Drain, Remove, Replace
 from tests.sim.cluster import SimCluster, SimNode
@@ -99,7 +99,7 @@ async def as_operator(cluster: SimCluster, work: Coroutine[None, None, None]) ->
 async def _carry_through(
     cluster: SimCluster, change: Callable[[Outlook], Change], reached: Callable[[ClusterMap], bool]
 ) -> None:
-    """Until the map says so, or patience is at its end; then the plan is discarded, if it has not begun."""
+    """Until the map says so, or patience is at its end; then the plan is discarded, or carried out if it has begun."""
     coordinator, clock = cluster.coordinator(NAME), cluster.clock(NAME)
     end = clock.monotonic() + PATIENCE_S
     numbers = iter(range(1 << 30))
@@ -121,18 +121,16 @@ async def _carry_through(
         except ObjstoreError:
             pass  # some process is away, or the cluster has changed
         await asyncio.sleep(0.5)
-    for _ in range(int(PATIENCE_S)):
+    for _ in range(int(4 * PATIENCE_S)):
         if await _discard(coordinator):
             return
         await asyncio.sleep(0.5)
 
 
 async def _discard(coordinator: Coordinator) -> bool:
-    """Also if it has begun, and so cannot be."""
+    """False while it has begun: the map will tell of it soon, or it can be discarded again."""
     try:
         await topology.discard(coordinator)
-    except Conflict:
-        return True
     except ObjstoreError:
         return False
     return True

@@ -16,6 +16,7 @@ import heapq
 import random
 import struct
 from collections.abc import Callable, Coroutine
+from itertools import count
 from math import inf
 from typing import Any, TypeVar
 
@@ -48,6 +49,17 @@ class _Selector:
         return None
 
 
+class _Task(asyncio.Task[T]):
+    """Hashed by its number, not its address: asyncio keeps tasks in sets, and a TaskGroup cancels in their order."""
+
+    def __init__(self, number: int, coro: Coroutine[Any, Any, T], **kwargs: Any) -> None:
+        self._number = number
+        super().__init__(coro, **kwargs)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class SimLoop(asyncio.BaseEventLoop):
     """`steps` counts loop turns; `trace` is a hash of all turns and of what `note` was told: equal for equal runs."""
 
@@ -65,6 +77,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self._clock_resolution = 1e-9
         self._selector = _Selector(self)
         self.tasks_of: dict[str, dict[asyncio.Task[Any], None]] = {}
+        self._numbers = count()  # of tasks
         self.set_task_factory(self._make_task)  # type: ignore[arg-type]
 
     def time(self) -> float:
@@ -117,7 +130,7 @@ class SimLoop(asyncio.BaseEventLoop):
     def _make_task(
         self, loop: asyncio.AbstractEventLoop, coro: Coroutine[Any, Any, T], **kwargs: Any
     ) -> asyncio.Task[T]:
-        task = asyncio.Task(coro, loop=loop, **kwargs)
+        task = _Task(next(self._numbers), coro, loop=loop, **kwargs)
         mine = self.tasks_of.setdefault(PROCESS.get(), {})
         mine[task] = None
         task.add_done_callback(lambda done: mine.pop(done, None))
@@ -189,7 +202,7 @@ def run(main: Callable[[], Coroutine[Any, Any, T]], seed: int, *, within_s: floa
     gc.disable()
     try:
         result = loop.run_until_complete(main())
-        for task in asyncio.all_tasks(loop):
+        for task in sorted(asyncio.all_tasks(loop), key=hash):
             task.cancel()
         loop.run_until_complete(_settle())
         return result, loop

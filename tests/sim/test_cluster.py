@@ -329,7 +329,7 @@ def test_a_list_ends_in_time_when_a_majority_of_some_replicas_is_silent() -> Non
             topology = engine.peers.topology
             key = RegisterKey(SYSTEM_BUCKET, Space.BUCKET, b"b")
             readable = topology.meta_view(topology.partition_of_register(key)).sets[0]
-            owners = [topology.meta_view(p).sets[0] for p in topology.partitions_of(info.id, Space.OBJECT)]
+            owners = [topology.meta_view(p).sets[0] for p in topology.partitions_of(info.id)]
             majorities = (some for each in owners for some in combinations(each, 3))
             silent = next(some for some in majorities if len({*readable} & {*some}) <= 2)
             for machine in cluster.machines:

@@ -1,4 +1,4 @@
-"""Without a quorum the answer is an error within five seconds (P2), whatever is asked and however large it is."""
+"""Without a quorum the answer is an error within five seconds, whatever is asked and however large it is."""
 
 from __future__ import annotations
 

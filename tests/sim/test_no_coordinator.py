@@ -1,4 +1,4 @@
-"""The data path needs no coordinator (P7): not even where a gateway missed what the coordinator said last."""
+"""The data path needs no coordinator: not even where a gateway missed what the coordinator said last."""
 
 from __future__ import annotations
 

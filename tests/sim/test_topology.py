@@ -11,7 +11,6 @@ import pytest
 
 from objstore.cluster.port import MAP_KEY, PLAN_KEY
 from objstore.model.cluster import decode_map
-from objstore.node import index
 from objstore.placement.preview import moves_min
 from tests.sim import layouts
 from tests.sim.cluster import SimCluster, SimNode
@@ -173,7 +172,7 @@ def test_a_write_from_before_a_drain_stores_nothing_on_the_node_that_leaves() ->
             assert not await layouts.has_share(cluster, leaving)
             go_on.set()
             await asyncio.gather(*puts)
-            assert leaving.service is not None and not [one for one, _ in leaving.kv.scan(index.FRAG, b"")]
+            assert leaving.service is not None and not [one for one, _ in leaving.fragment_rows()]
             await layouts.remove(cluster, leaving)
             assert not await layouts.is_member(cluster, leaving)
             for number in range(12):

@@ -28,6 +28,8 @@ PYTHON_LIBRARIES = {
     "minio": ["minio>=7.2"],
     "obstore": ["obstore>=0.8"],
     "opendal": ["opendal>=0.46"],
+    "deltalake": ["deltalake>=1.1"],
+    "icechunk": ["icechunk>=1.1"],
 }
 _DONE = "wanted.txt"
 _AT_ONCE = 4

@@ -110,9 +110,13 @@ def _absent(what: str, see: str) -> str:
 
 def python_jobs(client: Client, script: str, folder: Path | None = None) -> Job:
     """Runs a function of a script below jobs/, with the library of that folder in place of ours."""
+    return lambda *arguments: finished(start_python_job(client, script, folder, *arguments))
+
+
+def start_python_job(client: Client, script: str, folder: Path | None, *arguments: str) -> subprocess.Popen[str]:
     path = {"PYTHONPATH": str(folder), "PYTHONDONTWRITEBYTECODE": "1"} if folder else {}
     python = client.with_options("-P", "-W", "error::ResourceWarning", str(JOBS / script), **path)
-    return lambda *arguments: python.run(sys.executable, *arguments)
+    return python.start(sys.executable, *arguments)
 
 
 def javascript_jobs(client: Client, script: str) -> Job:

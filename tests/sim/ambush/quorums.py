@@ -8,6 +8,7 @@ from objstore.model import limits
 from objstore.model.cluster import ErasureCode
 from objstore.model.errors import ObjstoreError
 from tests.sim.ambush.counting import Counter
+from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster, SimNode
 from tests.sim.loop import run
 from tests.sim.network import NetworkFaults
@@ -58,12 +59,12 @@ def glimpses(seed: int) -> list[str]:
     return run(main, seed)[0]
 
 
-def copies(seed: int) -> list[str]:
+def copies(seed: int, boards: SimBoards | None = None) -> list[str]:
     """Counters that are read far more often than written, so that most answers are copies (INV-26). Disks are slow,
     messages come late and twice, and in two of three runs nodes lose power."""
 
     async def main() -> list[str]:
-        async with SimCluster(seed, nodes=4, code=SMALL, repairer_count=1) as cluster:
+        async with SimCluster(seed, nodes=4, code=SMALL, repairer_count=1, boards=boards) as cluster:
             counters = [Counter(cluster, b"counter%d" % number, copied=True) for number in range(3)]
             for counter in counters:
                 await counter.add(cluster.engines[0])
@@ -81,6 +82,11 @@ def copies(seed: int) -> list[str]:
             return [line for counter in counters for line in await counter.finish()]
 
     return run(main, seed)[0]
+
+
+def posted(seed: int) -> list[str]:
+    """The same, with acceptors that mostly vouch by their boards (INV-29)."""
+    return copies(seed, SimBoards(seed, missed=0.1))
 
 
 async def _watch(cluster: SimCluster, counter: Counter, until: float) -> None:

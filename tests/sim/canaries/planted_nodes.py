@@ -6,6 +6,7 @@ from tests.sim.canaries.canary import Canary, Edit
 
 REGISTERS = "objstore.node.registers"
 FRAGMENTS = "objstore.node.fragments"
+FRAGMENT_ROWS = "objstore.node.fragment_rows"
 PUTS = "objstore.node.puts"
 VOLUMES = "objstore.node.volumes"
 COMMIT = "objstore.node.commit"
@@ -70,6 +71,22 @@ CANARIES = (
         limit=100,
     ),
     Canary(
+        "fragments not caught up",
+        PARTS,
+        (Edit(", *indexed]", "]"),),
+        "pytest tests/unit/node/test_fragments_ahead.py",
+        "INV-12: a fragment whose rows were in the journal alone is gone after a power cut",
+        limit=1,
+    ),
+    Canary(
+        "a delete passes by",
+        FRAGMENT_ROWS,
+        (Edit("return self._tell(writes, (), settled)", "pass"),),
+        "pytest tests/unit/node/test_fragments_ahead.py",
+        "INV-12: a fragment is deleted from a full index, and its rows that wait bring it back",
+        limit=1,
+    ),
+    Canary(
         "whole of rows that wait",
         REGISTERS,
         (
@@ -130,7 +147,7 @@ CANARIES = (
         ),
         "ambush split",
         "a fence is written, but until its next start the node goes on to serve the old layout",
-        limit=50,
+        limit=300,
         quick=True,
     ),
     Canary(
@@ -150,7 +167,7 @@ CANARIES = (
     Canary(
         "rows that wait hide those of a running commit",
         REGISTER_ROWS,
-        (Edit("row, ahead = None, _NONE_AHEAD", "row = None"),),
+        (Edit("row, ahead = None, NONE_AHEAD", "row = None"),),
         "pytest tests/unit/node/test_ahead.py",
         "INV-12: a promise that waits is read with the inline row of a later value, and an index is called damaged",
     ),
@@ -252,8 +269,8 @@ CANARIES = (
                 "self._volumes.file(extent.volume).pwrite(data, extent.offset)",
             ),
             Edit(
-                "done = self._commits.submit(writes, volumes=(held.extent.volume,), settled=settled)",
-                "done = self._commits.submit(writes, settled=settled)",
+                "_rows.add(writes, held.extent.volume, settled)",
+                "_commits.submit(writes, settled=settled)",
             ),
         ),
         "ambush blackout",

@@ -222,6 +222,14 @@ CANARIES = (
         quick=True,
     ),
     Canary(
+        "who is not asked vouches",
+        VOUCHING,
+        (Edit("begun.passed.union(begun.nodes)", "frozenset(begun.nodes)"),),
+        "pytest tests/unit/engine/test_vouching.py",
+        "INV-26: an acceptor that is late for one round counts for the next, which does not ask it",
+        limit=1,
+    ),
+    Canary(
         "copy of what is being changed",
         ACCEPTORS,
         (Edit("if request.marked and place not in self._queued else 0", "if request.marked else 0"),),
@@ -265,6 +273,21 @@ CANARIES = (
         ),
         "pytest tests/unit/register/test_copies.py",
         "INV-26: an answer that does not go on where the last one ended counts as if it had named nothing",
+        limit=1,
+    ),
+    Canary(
+        "change that is not on the board",
+        CHANGED,
+        (Edit("self._post(key)", "pass"),),
+        "ambush posted",
+        "INV-29: a board does not show that a register was changed",
+    ),
+    Canary(
+        "board of another life",
+        "objstore.register.board",
+        (Edit(" <= mark <= board[_NOW]", " <= mark"),),
+        "pytest tests/unit/engine/test_vouching.py",
+        "INV-29: the empty board of a node that was started again vouches for what was read before",
         limit=1,
     ),
     Canary(

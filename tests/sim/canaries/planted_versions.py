@@ -11,7 +11,12 @@ CANARIES = (
     Canary(
         "versioning remembered",
         OBJECTS,
-        (Edit("mode = now.versioning", "mode = bucket.versioning"),),
+        (
+            Edit(
+                "asked = self._buckets.ask(bucket_name)", "remembered, asked = bucket, self._buckets.ask(bucket_name)"
+            ),
+            Edit("mode = bucket.versioning", "mode = remembered.versioning"),
+        ),
         "sim",
         "INV-18: whether a bucket is versioned is taken from memory, so that a write destroys what was to be kept",
         limit=40,

@@ -129,7 +129,7 @@ def test_the_index_commits_synchronously_and_its_names_are_durable(tmp_path: Pat
 
 
 def test_what_a_node_answers_is_synced_before(tmp_path: Path, calls: Calls) -> None:
-    """First answers of a new node: a fragment in a new volume, a register in a new journal."""
+    """First answers of a new node: a fragment in a new volume and a new journal, then a register."""
     fragment = blob_in(1)
 
     async def main() -> None:
@@ -140,14 +140,13 @@ def test_what_a_node_answers_is_synced_before(tmp_path: Path, calls: Calls) -> N
         name = FragmentId(fragment, 0, 0)
         assert await ask(node, FragPut(1, name.pack()), whole(name)) == Ok()
         volume = f"data/volumes/{os.listdir(tmp_path / 'data' / 'volumes')[0]}"
-        calls.assert_order(f"pwrite {volume}", f"sync {volume}")
-        calls.assert_order("names data/volumes")
+        journal = f"data/records/{os.listdir(tmp_path / 'data' / 'records')[0]}"
+        calls.assert_order(f"pwrite {volume}", f"sync {volume}", "names data/volumes", f"pwrite {journal}")
+        calls.assert_order(f"pwrite {journal}", f"sync {journal}", "names data/records")
         calls.take()
         accept = RegAccept(3, 0, key(b"k"), ballot(5), b"l", b"s")
         assert await ask(node, accept, b"inline") == RegAccepted()
-        (records,) = os.listdir(tmp_path / "data" / "records")
-        calls.assert_order(f"pwrite data/records/{records}", f"sync data/records/{records}")
-        calls.assert_order("names data/records")
+        calls.assert_order(f"pwrite {journal}", f"sync {journal}")
         await node.close()
 
     run(main())

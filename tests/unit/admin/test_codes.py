@@ -83,6 +83,16 @@ def test_what_is_only_worth_knowing_leaves_the_cluster_healthy() -> None:
     assert (codes(status), status.verdict) == (["FSYNC_SLOW"], "HEALTHY")
 
 
+@pytest.mark.parametrize(("others_ms", "its_ms", "is_told"), [(5, 250, True), (5, 99, False), (30, 250, False)])
+def test_a_disk_that_is_slow_beside_the_others_is_told(others_ms: int, its_ms: int, is_told: bool) -> None:
+    times = (its_ms, *(len(HEALTHY.nodes) - 1) * (others_ms,))
+    nodes = tuple(msgspec.structs.replace(one, sync_ms=ms) for one, ms in zip(HEALTHY.nodes, times, strict=True))
+    status = build(changed(nodes=nodes))
+    told = [reason.text for reason in status.reasons]
+    expected = "n1 (zone z0) takes 250 ms to make a write durable, 50 times as long as others"
+    assert (status.verdict, told) == ("HEALTHY", [expected] if is_told else [])
+
+
 def test_no_reason_has_a_code_of_its_own() -> None:
     """Every string that looks like a code, anywhere in admin, is one of the table."""
     made = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 
 import msgspec
@@ -9,7 +10,7 @@ import pytest
 from rich.console import Console
 
 from objstore.admin import screen, text
-from objstore.admin.collect import observe
+from objstore.admin.collect import observe, ping
 from objstore.admin.snapshot import VIEW_FRESH_MS, VIEW_LOST_MS, Observation, Probe, build
 from objstore.admin.status import Status, to_json
 from objstore.model.cluster import ClusterMap, ErasureCode, GatewayLease, Layout, Node, NodeLease, View
@@ -101,6 +102,11 @@ NOT_HEALTHY: dict[str, tuple[Observation, str, str]] = {
     "a node without a lease": (changed(nodes=HEALTHY.nodes[1:]), "DEGRADED", "NODE_DOWN"),
     "a node given up": (with_map(current=View(1, LAYOUT, (IDS[0],))), "DEGRADED", "NODE_OUT"),
     "two dead nodes": (with_probe("refused", 0, 1), "AT_RISK", "NODE_DOWN"),
+    "a node that a gateway does not reach": (
+        changed(gateways=(msgspec.structs.replace(HEALTHY.gateways[0], unreached=("n3",), unreached_why="silence"),)),
+        "DEGRADED",
+        "LINK_DOWN",
+    ),
     "three dead nodes": (with_probe("refused", 0, 1, 2), "UNAVAILABLE", "QUORUM_LOST"),
     "no gateway": (changed(gateways=()), "UNAVAILABLE", "GATEWAY_DOWN"),
     "a dead gateway": (changed(probes={**HEALTHY.probes, "host:9000": "refused"}), "UNAVAILABLE", "GATEWAY_DOWN"),
@@ -361,6 +367,39 @@ def test_a_node_whose_clock_is_ahead_did_not_start_after_the_last_look() -> None
     assert codes(build(seen)) == ["VIEW_STALE"]
     clocks = {**{lease.address: 0 for lease in seen.nodes}, "ahead:1": ahead_ms}
     assert codes(build(changed(seen, clocks=clocks))) == ["CLOCK_SKEW"]
+
+
+@pytest.mark.parametrize("ahead_ms", [7_200_000, -600_000])
+def test_a_survey_is_as_old_as_it_is_whatever_the_clock_of_its_repairer_or_ours_says(ahead_ms: int) -> None:
+    repairers = (msgspec.structs.replace(HEALTHY.repairers[0], clock_ms=ahead_ms),)
+    for age_ms, expected in ((500, ["CLOCK_SKEW"]), (VIEW_FRESH_MS + 1, ["CLOCK_SKEW", "VIEW_STALE"])):
+        seen = changed(with_survey(as_of_ms=NOW - age_ms + ahead_ms), repairers=repairers)
+        assert codes(build(seen)) == expected
+        clocks = {lease.address: 60_000 for lease in seen.nodes}  # it is we who are a minute behind
+        assert codes(build(changed(seen, at_ms=NOW - 60_000, clocks=clocks))) == expected
+
+
+def test_who_misses_the_same_nodes_is_named_together_and_nodes_that_are_down_are_not_repeated() -> None:
+    one = msgspec.structs.replace(HEALTHY.gateways[0], unreached=("n3", "n4", "n5"), unreached_why="silence")
+    others = tuple(msgspec.structs.replace(one, id=name, name=name) for name in ("g2", "g10"))
+    [_, reason] = build(changed(with_probe("refused", 4), gateways=(one, *others))).reasons
+    assert reason.text == "g1 g2 g10 do not reach n3 n4, from here they answer: silence"
+
+
+def test_why_a_node_that_may_live_does_not_answer_is_said() -> None:
+    status = build(changed(with_probe("refused", 2), refusals={"host:7002": "the cluster secrets differ"}))
+    assert [reason.text for reason in status.reasons] == ["n3 (zone z2) does not answer: the cluster secrets differ"]
+    given_up = with_map(current=View(1, LAYOUT, (IDS[2],)))
+    assert codes(build(changed(given_up, refusals={"host:7002": "the cluster secrets differ"}))) == ["NODE_OUT"]
+
+
+def test_a_name_that_is_not_known_here_is_told_from_a_dead_process() -> None:
+    refusals: dict[str, str] = {}
+    assert ping("node.invalid:7701", "secret", "", {}, refusals) == "refused"
+    assert refusals["node.invalid:7701"].startswith("node.invalid:7701: no connection (")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = f"127.0.0.1:{free.getsockname()[1]}"
+    assert ping(address, "secret", "", {}, refusals) == "refused" and address not in refusals
 
 
 def test_what_gives_an_emptied_node_its_place_at_once_is_said() -> None:

@@ -22,7 +22,14 @@ BENCHES = {
 
 def test_every_bench_has_its_parameters_here() -> None:
     root = Path(__file__).resolve().parents[3] / "bench"
-    others = {"__init__", "figures", "repair", "idle", "choices"}  # no benches, and those that start clusters
+    others = {
+        "__init__",
+        "figures",
+        "repair",
+        "idle",
+        "choices",
+        "profile",
+    }  # no benches, and those that start clusters
     assert {path.stem for path in root.glob("*.py")} - others == set(BENCHES)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from objstore.bench.model import Mark, Measured, Phase, Quantiles, Result, Second, decode_result, encode_result
-from objstore.bench.report import compared, table, whole
+from objstore.bench.report import compared, notes, table, whole
 
 PHASE = Phase("get", 1 << 20, 16, 10.0, 2.0, verify=True)
 
@@ -36,6 +36,11 @@ def test_what_must_be_known_beside_the_figures_is_said() -> None:
     for said in ("partial", "2 mismatches", "3 x 503 SlowDown", "at 5.0 s: killed n3", "may be the limit"):
         assert said in text
     assert decode_result(encode_result(result)) == result
+
+
+def test_the_second_in_which_deletes_run_out_of_objects_is_no_slow_one() -> None:
+    one = measured(770, seconds=1.1, series=[Second(0.0, 700, 0, 0), Second(1.0, 70, 0, 0)])
+    assert any("median 700, slowest 700" in line for line in notes(one))
 
 
 def test_ratios_are_of_rounds_beside_each_other() -> None:

@@ -32,7 +32,7 @@ def test_what_was_published_is_added_up(tmp_path: Path) -> None:
     total = asyncio.run(pool.total())
     assert total.requests == {"GetObject": {200: 2, 404: 1}, "PutObject": {200: 1}}
     assert (total.bytes_in, total.bytes_out) == (40, 400)
-    assert total.durations["GetObject"].count == 3
+    assert sum(total.durations["GetObject"].counts) == 3
     assert total.in_flight == 1, "a dead process answers nothing"
 
 

@@ -22,14 +22,15 @@ def lease(number: int, damaged: int = 0, **report: object) -> NodeLease:
     return msgspec.structs.replace(one, damaged=damaged, scrub=scrub)
 
 
-@pytest.mark.parametrize(
-    ("text", "seconds"), [("90s", 90), ("4h", 14400), ("1h30m", 5400), ("2d", 172_800), ("0.5h", 1800)]
-)
+DURATIONS = {"90s": 90, "90": 90, "4h": 14400, "1h30m": 5400, "30 min": 1800, "2d": 172_800, "0.5h": 1800}
+
+
+@pytest.mark.parametrize(("text", "seconds"), DURATIONS.items())
 def test_durations(text: str, seconds: float) -> None:
     assert duration(text) == seconds
 
 
-@pytest.mark.parametrize("text", ["", "4", "h", "4 h", "-1h", "0s", "4x", "1h3"])
+@pytest.mark.parametrize("text", ["", "h", "-1h", "0s", "0", "4x", "1h3"])
 def test_what_is_no_duration(text: str) -> None:
     with pytest.raises(argparse.ArgumentTypeError, match="no duration"):
         duration(text)

@@ -16,7 +16,8 @@ import pytest
 
 from objstore.cli import logging_lines, serve
 from objstore.cli.advertised import out_of_reach, reached_by, with_port_of
-from objstore.cli.roles import ROLES, Waiting
+from objstore.cli.coordination import Waiting
+from objstore.cli.roles import ROLES
 from objstore.model.context import Line
 from objstore.model.errors import ConfigError
 from tests.sim.coordinator import ManualClock

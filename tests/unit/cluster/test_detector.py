@@ -28,8 +28,7 @@ class Watch:
 
 def test_a_node_with_a_lease_is_up_at_once() -> None:
     watch = Watch()
-    assert watch.look(A)[A] == Health(Status.UP, 0.0, 0.0)
-    assert watch.look(A)[A] == Health(Status.UP, 1.0, 0.0)
+    assert watch.look(A)[A] == Health(Status.UP, 0.0)
 
 
 def test_without_a_lease_a_node_is_late_then_down_then_out() -> None:
@@ -104,7 +103,7 @@ def test_a_node_that_the_map_has_out_stays_out_until_it_is_steady() -> None:
 def test_time_in_which_nobody_looked_makes_nobody_down() -> None:
     watch = Watch()
     watch.look(A, B, step=3600.0)
-    assert watch.look()[A] == Health(Status.LATE, 0.0, 2.0)
+    assert watch.look()[A] == Health(Status.LATE, 2.0)
     assert watch.run(4)[-1] is Status.DOWN
 
 
@@ -131,4 +130,4 @@ def test_the_answer_says_for_how_long() -> None:
     watch = Watch()
     watch.look(A)
     watch.run(7)
-    assert watch.look()[A] == Health(Status.DOWN, 3.0, 8.0)
+    assert watch.look()[A] == Health(Status.DOWN, 8.0)

@@ -20,9 +20,13 @@ class World:
         self.clock = ManualClock()
         self.coordinator = LocalCoordinator(CoordinatorStore(), self.clock)
         self.candidates: list[Election] = []
+        self.cut_off: set[str] = set()
 
     def candidate(self, name: str, *, coordinator: LocalCoordinator | None = None) -> Election:
-        election = Election(coordinator or self.coordinator, self.clock, KEY, name, TTL_S)
+        async def gives_way() -> bool:
+            return name in self.cut_off
+
+        election = Election(coordinator or self.coordinator, self.clock, KEY, name, TTL_S, gives_way)
         election.start()
         self.candidates.append(election)
         return election
@@ -63,6 +67,24 @@ def test_when_the_leader_closes_another_follows() -> None:
         await first.close()
         assert not first.is_leader
         await until(lambda: second.is_leader, "the second leads")
+
+    run(body)
+
+
+def test_who_gives_way_neither_leads_on_nor_follows() -> None:
+    async def body(world: World) -> None:
+        first = world.candidate("r1")
+        await until(lambda: first.is_leader, "the first leads")
+        second = world.candidate("r2")
+        world.cut_off = {"r1"}
+        await until(lambda: second.is_leader, "the second leads, before any lease has ended")
+        assert not first.is_leader
+        await second.close()
+        for _ in range(50):
+            await asyncio.sleep(0.001)
+            assert not first.is_leader
+        world.cut_off = set()
+        await until(lambda: first.is_leader, "the first leads again")
 
     run(body)
 

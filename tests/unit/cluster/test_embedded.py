@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import errno
 import json
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 
 import pytest
 
+from objstore.adapters.clock import SystemClock
 from objstore.adapters.randomness import SystemRandom
 from objstore.cluster.embedded import KEY_BYTES_MAX, TABLE, CoordinatorService, RemoteCoordinator, open_coordinator
 from objstore.cluster.port import CLUSTER_KEY
@@ -275,3 +277,22 @@ def test_messages_for_nodes_are_refused() -> None:
             await service.handle(msg.NodeStats(), b"")
 
     lives(SimKV([TABLE]), use)
+
+
+def test_a_coordinator_that_did_not_run_hears_who_prolongs_a_lease_before_it_ends_any() -> None:
+    async def main() -> None:
+        service = await open_coordinator(SimKV([TABLE]), SystemClock(), SystemRandom(), name="test")
+        co = RemoteCoordinator(DirectTransport(service), "here")
+        alive, dead = await co.grant(0.4), await co.grant(0.4)
+        for name, lease in (("alive", alive), ("dead", dead)):
+            await co.put(f"nodes/{name}", b"", lease=lease)
+        await asyncio.sleep(0)  # the coordinator waits for their end
+        time.sleep(1.0)  # noqa: ASYNC251  the whole process stands still
+        assert len((await co.range("nodes/"))[0]) == 2
+        for _ in range(10):
+            assert await co.keep_alive(alive)
+            await asyncio.sleep(0.1)
+        assert [entry.key for entry in (await co.range("nodes/"))[0]] == ["nodes/alive"]
+        await service.close()
+
+    asyncio.run(main())

@@ -166,11 +166,9 @@ def test_a_cell_shorter_than_its_checksum_is_cut_short() -> None:
 
 @pytest.mark.parametrize("shard", range(6))
 @pytest.mark.parametrize("length", [1, 4, 39, 40, 41, 95, 120])
-def test_an_intact_body_verifies_for_every_shard_and_from_every_stripe(shard: int, length: int) -> None:
+def test_an_intact_body_verifies_for_every_shard(shard: int, length: int) -> None:
     header = msgspec.structs.replace(HEADER, shard=shard, segment_length=length)
-    body, shape = body_of(header), shape_of(header)
-    for first in range(shape.stripes):
-        verify_body(header, memoryview(body)[shape.cell_offset(first) :], first)
+    verify_body(header, body_of(header))
 
 
 def test_bodies_may_come_in_any_groups_of_whole_cells() -> None:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from objstore.codec.stripes import CHECKSUM, SegmentShape, common_length, pad, split_stripe
+from objstore.codec.stripes import CHECKSUM, SegmentShape, common_length, pad
 
 
 @st.composite
@@ -59,16 +59,6 @@ def test_covering_names_each_wanted_byte_once_and_in_order(shape: SegmentShape, 
     assert found == list(range(offset, offset + length))
     assert all(piece.length > 0 for piece in pieces)
     assert len({(piece.stripe, piece.shard) for piece in pieces}) == len(pieces)
-
-
-@given(shapes())
-def test_splitting_gives_the_cells_as_views_of_the_same_bytes(shape: SegmentShape) -> None:
-    segment = bytes(i & 0xFF for i in range(shape.length))
-    for s, cells in enumerate(naive(shape)):
-        stripe = segment[cells[0][0] :][: shape.stripe_length(s)]
-        views = split_stripe(stripe, shape, s)
-        assert [list(view) for view in views] == [[p & 0xFF for p in cell] for cell in cells]
-        assert all(view.obj is stripe for view in views)
 
 
 def test_a_whole_cell_is_padded_without_a_copy_and_a_short_one_with_zeros() -> None:

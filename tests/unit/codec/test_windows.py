@@ -9,7 +9,7 @@ import pytest
 
 from objstore.codec.envelope import seal
 from objstore.codec.erasure import get_codec
-from objstore.codec.stripes import SegmentShape, pad, split_stripe
+from objstore.codec.stripes import SegmentShape, pad
 from objstore.codec.windows import Outgoing, open_window, remake, window_length
 from objstore.model.errors import Corrupt
 from objstore.model.ids import BlobId
@@ -29,8 +29,9 @@ def windows(shape: SegmentShape) -> dict[int, bytes]:
     made = {shard: b"" for shard in range(K + M)}
     rng = random.Random(shape.length)
     for stripe in STRIPES:
-        cells = split_stripe(rng.randbytes(shape.stripe_length(stripe)), shape, stripe)
-        parity = CODEC.encode([pad(cell, shape.coding_length(stripe)) for cell in cells])
+        data, length = rng.randbytes(shape.stripe_length(stripe)), shape.coding_length(stripe)
+        cells = [data[j * length : (j + 1) * length] for j in range(K)]
+        parity = CODEC.encode([pad(cell, length) for cell in cells])
         for shard, cell in enumerate(map(bytes, [*cells, *parity])):
             made[shard] += cell + seal(fragment(shard), stripe, cell)
     return made

@@ -51,6 +51,43 @@ def test_a_deletion_in_a_bucket_that_was_made_anew_elsewhere_deletes_there() -> 
     run(main, 4)
 
 
+@pytest.mark.parametrize("size", [100, 100_000])
+def test_a_write_to_a_bucket_that_was_made_anew_elsewhere_is_taken(size: int) -> None:
+    """A gateway that wrote to the bucket that it remembers would say that there is none, for as long as it does."""
+
+    async def main() -> None:
+        async with SimCluster(4, nodes=6) as sim:
+            one, two = sim.engines
+            await made_anew(one, two)
+            await two.put_object("b", "m", body(bytes(size)), size, {})
+            assert (await one.head_object("b", "m")).size == size
+
+    run(main, 4)
+
+
+@pytest.mark.parametrize("operation", ["put", "list", "abort"])
+def test_an_upload_to_a_bucket_that_was_made_anew_elsewhere_is_found(operation: str) -> None:
+    """That a gateway finds nothing where the bucket used to be proves nothing: a Complete would go on without the
+    checksums of its parts."""
+
+    async def main() -> None:
+        async with SimCluster(4, nodes=6) as sim:
+            one, two = sim.engines
+            await made_anew(one, two)
+            upload = await one.create_upload("b", "m", {})
+            match operation:
+                case "put":
+                    await two.put_part("b", "m", upload, 1, body(b"part"), 4)
+                    assert [part.size for part in (await one.list_parts("b", "m", upload)).parts] == [4]
+                case "list":
+                    assert not (await two.list_parts("b", "m", upload)).parts
+                case "abort":
+                    await two.abort_upload("b", "m", upload)
+                    assert not (await one.list_uploads("b")).uploads
+
+    run(main, 4)
+
+
 def test_a_shared_read_that_gets_no_answer_does_not_hold_up_the_next() -> None:
     async def main() -> None:
         loop, begun = asyncio.get_running_loop(), 0

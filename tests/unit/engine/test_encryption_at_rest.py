@@ -12,7 +12,7 @@ import pytest
 from objstore.adapters.randomness import SystemRandom
 from objstore.engine.rekeying import Census, look
 from objstore.engine.sealing import Sealing, new_sealing, open_sealing
-from objstore.engine.types import ObjectInfo
+from objstore.engine.types import ObjectInfo, VersionPage
 from objstore.model import limits
 from objstore.model.errors import BadDigest, Corrupt, IncompleteBody
 from objstore.model.sealed import BY_CLIENT, BY_CLUSTER, KeyRing
@@ -54,7 +54,7 @@ async def new_engine() -> MemoryEngine:
 
 def everything(engine: MemoryEngine) -> bytes:
     registers: Any = engine.registers
-    return b"".join(engine.stored.values()) + b"".join(b"".join(value) for value in registers._values.values())
+    return b"".join(engine.stored.values()) + b"".join(b"".join(value) for value in registers.values.values())
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -164,6 +164,27 @@ def test_rotation_changes_only_the_wrapped_keys() -> None:
             assert after.sealed is not None and open_sealing(after.sealed, OLD.keys["old"], "photos") is None
             how = open_sealing(after.sealed, NEW.keys["new"], "photos")
             assert await read(engine, after, how) == body(info.size)
+
+    asyncio.run(run())
+
+
+def test_an_upload_that_is_completed_meanwhile_is_counted() -> None:
+    """Who is told that nothing is under the old key takes it away, and nobody can read the object any more."""
+
+    async def run() -> None:
+        engine, how = await new_engine(), sealing()
+        upload = await engine.create_upload("photos", "k", {}, sealed=how.record)
+        part = await engine.put_part("photos", "k", upload, 1, pieces(MARK), len(MARK), unseal=lambda _: how)
+        listed = engine.list_versions
+
+        async def slow(*names: str, **more: Any) -> VersionPage:
+            page = await listed(*names, **more)
+            await engine.complete_upload("photos", "k", upload, [(1, part.etag)])
+            return page
+
+        engine.list_versions = slow  # type: ignore[method-assign]
+        census = await look(engine, NEW, RANDOM, rewrap=False, tell=lambda _: None)
+        assert census.uploads["old"] + census.by_key["old"]
 
     asyncio.run(run())
 

@@ -18,6 +18,7 @@ from objstore.engine.keystate import (
     find,
     floor_above,
     has_inline_room,
+    inline_length,
     inline_piece,
     listing_of,
     made_by,
@@ -108,6 +109,24 @@ def test_inline_bodies_follow_each_other_in_the_order_of_versions() -> None:
             at, length = inline_piece(state, one)
             assert data[at : at + length] == bodies[one.version_id]
     assert len(state.versions) > 10
+
+
+def test_a_key_with_as_many_versions_as_it_can_have_is_written_in_a_few_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The gateway does nothing else meanwhile."""
+    versions = tuple(version(id=b"%d" % number, null=False, size=1) for number in range(limits.VERSIONS_MAX - 1))
+    before = KeyState(versions)
+    after = placed(before, version(id=b"new", null=False), 1)
+    looks = 0
+
+    def counted(one: ObjectVersion) -> int:
+        nonlocal looks
+        looks += 1
+        assert looks <= 3 * len(versions)
+        return inline_length(one)
+
+    monkeypatch.setattr("objstore.engine.keystate.inline_length", counted)
+    assert len(written(before, after, b"0123456789").kept) == len(versions)
+    assert looks >= len(versions)
 
 
 def test_small_bodies_find_room_up_to_a_bound_and_one_alone_always() -> None:

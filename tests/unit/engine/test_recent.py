@@ -42,8 +42,6 @@ def test_an_answer_is_kept_for_its_time_which_begins_when_it_is_asked_for() -> N
         assert await recent.get("a") == 1
         clock.advance(0.2)
         assert await recent.get("a") == 2
-        recent.clear()
-        assert await recent.get("a") == 3
 
     asyncio.run(main())
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
@@ -13,7 +14,15 @@ from objstore.engine.movestate import LENT_MAX, moves_of
 from objstore.engine.moving import settle
 from objstore.engine.sealing import new_sealing
 from objstore.engine.types import WriteCondition
-from objstore.model.errors import NoSuchKey, NotRenamable, PreconditionFailed, QuorumLost, TooManyRenames
+from objstore.model.errors import (
+    BucketNotEmpty,
+    NoSuchKey,
+    NotRenamable,
+    PreconditionFailed,
+    QuorumLost,
+    TooManyRenames,
+)
+from objstore.model.ids import BucketId
 from objstore.model.records import KeyState, RegisterKey, Space
 from objstore.model.sealed import BY_CLUSTER
 from objstore.ports import Buffer
@@ -155,8 +164,9 @@ def test_names_can_be_written_anew_and_appended_to() -> None:
     with_engine(work)
 
 
+@pytest.mark.parametrize("reads", [False, True])
 @pytest.mark.parametrize("last", [1, 2, 3, 4])
-def test_a_rename_that_was_cut_short_is_settled_by_who_needs_it(last: int) -> None:
+def test_a_rename_that_was_cut_short_is_settled_by_who_needs_it(last: int, reads: bool) -> None:
     """INV-25: cut off after each change: done from the second on, undone before."""
 
     async def work(engine: MemoryEngine) -> None:
@@ -178,9 +188,10 @@ def test_a_rename_that_was_cut_short_is_settled_by_who_needs_it(last: int) -> No
             await engine.rename_object("b", "old", "new")
         engine.registers.change = real  # type: ignore[method-assign]
         done = last >= 2
-        assert await is_gone(engine, "old") == done and await is_gone(engine, "new") != done
         leaving = moves_of(await state(engine, "old")).leaving
         assert (leaving is not None) == (last < 3)
+        if reads:
+            assert await is_gone(engine, "old") == done and await is_gone(engine, "new") != done
         await put(engine, "old", SMALL)
         assert await get(engine, "old") == SMALL and await is_gone(engine, "new") != done
         assert moves_of(await state(engine, "old")).leaving is None
@@ -188,6 +199,58 @@ def test_a_rename_that_was_cut_short_is_settled_by_who_needs_it(last: int) -> No
             before = await state(engine, "old"), await state(engine, "new")
             await settle(engine.registers, await register(engine, "old"), leaving, 1)
             assert (await state(engine, "old"), await state(engine, "new")) == before
+
+    with_engine(work)
+
+
+def test_a_repeat_that_is_told_of_success_leaves_nothing_in_lists() -> None:
+    """The gateway that was asked first died when the object had its new name, before the old one was gone."""
+
+    async def work(engine: MemoryEngine) -> None:
+        await put(engine, "old", SMALL)
+        real, target = engine.registers.change, await register(engine, "new")
+
+        async def cut(key: RegisterKey, *rest: Any, **more: Any) -> bytes:
+            result = await real(key, *rest, **more)
+            if key == target:
+                raise QuorumLost("cut off")
+            return result
+
+        engine.registers.change = cut  # type: ignore[method-assign]
+        with pytest.raises(QuorumLost):
+            await engine.rename_object("b", "old", "new", token="t")
+        engine.registers.change = real  # type: ignore[method-assign]
+        await engine.rename_object("b", "old", "new", token="t")
+        assert (await engine.list_objects("b")).keys == ["new"]
+
+    with_engine(work)
+
+
+def test_who_is_told_that_the_old_name_is_gone_finds_it_in_no_list() -> None:
+    """The gateway died when the object had its new name, and nobody repeats the request."""
+
+    async def work(engine: MemoryEngine) -> None:
+        await put(engine, "old", SMALL)
+        real, target = engine.registers.change, await register(engine, "new")
+
+        async def cut(key: RegisterKey, *rest: Any, **more: Any) -> bytes:
+            result = await real(key, *rest, **more)
+            if key == target:
+                raise QuorumLost("cut off")
+            return result
+
+        engine.registers.change = cut  # type: ignore[method-assign]
+        with pytest.raises(QuorumLost):
+            await engine.rename_object("b", "old", "new")
+
+        async def refuse(*_: Any, **__: Any) -> bytes:
+            raise QuorumLost("nothing can be written")
+
+        engine.registers.change = refuse  # type: ignore[method-assign]
+        assert await is_gone(engine, "old")
+        engine.registers.change = real  # type: ignore[method-assign]
+        assert await is_gone(engine, "old")
+        assert (await engine.list_objects("b")).keys == ["new"]
 
     with_engine(work)
 
@@ -214,6 +277,48 @@ def test_a_rename_that_was_given_up_cannot_come_late() -> None:
         goes_on.set()
         await renaming  # of what is there now
         assert await get(engine, "new") == SMALL and await is_gone(engine, "old")
+
+    with_engine(work)
+
+
+@pytest.mark.parametrize("last", [2, 3, 4])
+def test_a_bucket_is_not_deleted_with_an_object_that_is_renamed_meanwhile(last: int) -> None:
+    """INV-8: who looks whether the bucket is empty sees the new name before the rename, and the old one after it. The
+    gateway that renames stands still after its `last` change; if need be another one ends what it has begun."""
+
+    async def work(engine: MemoryEngine) -> None:
+        await put(engine, "old", SMALL)
+        registers = engine.registers
+        change, scan, changes = registers.change, registers.scan, 0
+
+        async def slow(key: RegisterKey, *rest: Any, **more: Any) -> bytes:
+            nonlocal changes
+            changes += 1
+            if changes > last:
+                raise QuorumLost("stands still")
+            return await change(key, *rest, **more)
+
+        async def rename() -> None:
+            registers.change = slow  # type: ignore[method-assign]
+            with contextlib.suppress(QuorumLost):
+                await engine.rename_object("b", "old", "new")
+            registers.change = change  # type: ignore[method-assign]
+            with pytest.raises(NoSuchKey):
+                await put(engine, "old", SMALL, condition=WriteCondition(if_match="*"))
+
+        class Slow:
+            def __init__(self, bucket: BucketId, space: Space, **_: Any) -> None:
+                self._what = bucket, space
+
+            async def next(self) -> tuple[bytes, bytes] | None:
+                assert await scan(*self._what, end=b"old").next() is None
+                await rename()
+                return await scan(*self._what, start=b"old").next()
+
+        registers.scan = Slow  # type: ignore[assignment,method-assign]
+        with pytest.raises(BucketNotEmpty):
+            await engine.delete_bucket("b")
+        assert await get(engine, "new") == SMALL
 
     with_engine(work)
 

@@ -6,8 +6,8 @@ import pytest
 
 from gateway.s3 import acls, answers
 from gateway.s3.acls import CANNED, GRANT_HEADERS, PERMISSIONS, PRIVATE, Grant
-from gateway.s3.answers import Owner
 from gateway.s3.errors import S3Error
+from gateway.s3.owners import Owner
 
 OWNER = Owner("1" * 64, "me")
 

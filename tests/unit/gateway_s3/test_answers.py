@@ -14,9 +14,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gateway.s3 import answers, listing
-from gateway.s3.answers import Deleted, DeleteFailure, Owner
+from gateway.s3.answers import Deleted, DeleteFailure
 from gateway.s3.operations import EMPTY
+from gateway.s3.owners import Owner
 from gateway.s3.target import Query
+from gateway.s3.xml import DECLARATION
 from objstore.engine.types import (
     BucketInfo,
     ObjectPage,
@@ -191,9 +193,7 @@ def test_the_documents_of_an_upload() -> None:
         "ChecksumCRC32C": "c-2",
         "ChecksumType": "COMPOSITE",
     }
-    bare = answers.complete_multipart_upload("http://h/b/k", "b", "k", "e-2", checksums, declaration=False)
-    assert answers.XML_DECLARATION + bare == whole
-    spaced = answers.XML_DECLARATION + b"   \n" + bare
+    spaced = DECLARATION + b"   \n" + whole.removeprefix(DECLARATION)
     assert read("CompleteMultipartUpload", spaced) == read("CompleteMultipartUpload", whole)
 
 
@@ -244,7 +244,7 @@ def test_versioning_is_shown_once_it_was_configured() -> None:
 @pytest.mark.parametrize(("region", "body"), [("us-east-1", b""), ("eu-<1>", b"eu-&lt;1&gt;")])
 def test_the_location(region: str, body: bytes) -> None:
     opening = b'<LocationConstraint xmlns="http://s3.amazonaws.com/doc/2006-03-01/">'
-    assert answers.location(region) == answers.XML_DECLARATION + opening + body + b"</LocationConstraint>"
+    assert answers.location(region) == DECLARATION + opening + body + b"</LocationConstraint>"
 
 
 def test_the_constant_answers_say_that_there_is_nothing() -> None:

@@ -106,6 +106,25 @@ class Site:
         return answers
 
 
+async def _renamed(site: Site, last: int) -> None:
+    """Of "old" to "new"; its gateway dies after the `last` change."""
+    registers: Any = site.engine.registers
+    change, changes = registers.change, 0
+
+    async def cut(*what: Any, **options: Any) -> bytes:
+        nonlocal changes
+        changes += 1
+        if changes > last:
+            raise QuorumLost("cut off")
+        result: bytes = await change(*what, **options)
+        return result
+
+    registers.change = cut
+    with pytest.raises(QuorumLost):
+        await site.engine.rename_object("b", "old", "new")
+    registers.change = change
+
+
 async def _body(data: bytes) -> AsyncIterator[Buffer]:
     yield data
 
@@ -398,3 +417,23 @@ def test_a_bucket_that_is_deleted_meanwhile_is_passed_by(monkeypatch: pytest.Mon
         assert (await site.round(days=0)).last.expired == 2
 
     run(test)
+
+
+@pytest.mark.parametrize("last", [1, 2])
+def test_what_is_being_renamed_waits(last: int) -> None:
+    """Were the version that a rename takes away removed by anybody else, the rename could never be ended, and no write
+    of the key would come through any more."""
+
+    async def main() -> None:
+        site = Site()
+        await site.make(DAYS)
+        await site.put("old")
+        await _renamed(site, last)
+        found = await site.round()
+        assert (found.last.expired, found.last.errors) == (last - 1, 1)
+        await site.put("old")
+        assert await site.keys() == ["old"]
+        await site.round()
+        assert await site.keys() == []
+
+    asyncio.run(main())

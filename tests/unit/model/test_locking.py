@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 import pytest
 
 from objstore.model.errors import ObjectLocked
-from objstore.model.locking import COMPLIANCE, CONFIG_NAME, GOVERNANCE, BucketLock, lock_of, retained, with_default
-from objstore.model.records import NO_LOCK, Lock, encode
+from objstore.model.locking import COMPLIANCE, GOVERNANCE, BucketLock, retained, with_default
+from objstore.model.records import NO_LOCK, Lock
 
 NOW = 1_000_000
 G, C = Lock(GOVERNANCE, NOW + 50), Lock(COMPLIANCE, NOW + 50)
@@ -55,16 +55,12 @@ def ms(*date: int) -> int:
 
 
 def test_the_default_counts_days_or_years_of_the_calendar() -> None:
-    def default(lock: BucketLock, now: int, own: Lock = NO_LOCK) -> Lock:
-        return with_default(own, {CONFIG_NAME: encode(lock)}, now)
-
     day = BucketLock(GOVERNANCE, days=1)
-    assert default(day, ms(2027, 12, 31, 7)) == Lock(GOVERNANCE, ms(2028, 1, 1, 7))
+    assert with_default(NO_LOCK, day, ms(2027, 12, 31, 7)) == Lock(GOVERNANCE, ms(2028, 1, 1, 7))
     year = BucketLock(COMPLIANCE, years=1)
-    assert default(year, ms(2028, 2, 29)) == Lock(COMPLIANCE, ms(2029, 3, 1))
-    assert default(year, ms(2027, 2, 28)) == Lock(COMPLIANCE, ms(2028, 2, 28))
-    assert default(year, NOW, G) == G
-    assert default(day, 0, Lock(hold=True)) == Lock(GOVERNANCE, 86_400_000, True)
-    assert default(BucketLock(), NOW) == NO_LOCK
-    assert with_default(NO_LOCK, {}, NOW) == NO_LOCK
-    assert lock_of({}) is None and lock_of({CONFIG_NAME: encode(BucketLock())}) == BucketLock()
+    assert with_default(NO_LOCK, year, ms(2028, 2, 29)) == Lock(COMPLIANCE, ms(2029, 3, 1))
+    assert with_default(NO_LOCK, year, ms(2027, 2, 28)) == Lock(COMPLIANCE, ms(2028, 2, 28))
+    assert with_default(G, year, NOW) == G
+    assert with_default(Lock(hold=True), day, 0) == Lock(GOVERNANCE, 86_400_000, True)
+    assert with_default(NO_LOCK, BucketLock(), NOW) == NO_LOCK
+    assert with_default(NO_LOCK, None, NOW) == NO_LOCK

@@ -15,11 +15,13 @@ from objstore.model.errors import Fatal
 from objstore.model.filepart import FilePart
 from objstore.model.ids import BlobId
 from objstore.model.manifest import FragmentId
-from objstore.node.index import QUARANTINE, Held, copies_of, pack, partition_of
+from objstore.node.index import QUARANTINE, Held, copies_of, find, pack, partition_of
+from objstore.node.journal import FOLDER
 from objstore.node.register_rows import INLINE
 from objstore.node.sealed import SealedKV
 from objstore.node.service import COUNTED, TABLES, NodeService, open_node
-from objstore.ports import KV, Buffer, Disk
+from objstore.node.volumes import padded
+from objstore.ports import KV, Buffer, Disk, Scans
 from objstore.wire.messages import Reply, Request
 from tests.sim.disk import SimDisk
 from tests.sim.kv import SimKV
@@ -89,6 +91,19 @@ class Rig:
         """What is in the store, to look at."""
         return SealedKV(self.kv, COUNTED)
 
+    @property
+    def durable_rows(self) -> Scans:
+        """With those that wait for the store, in the node that was opened last."""
+        return self._node._commits.laid_over()
+
+    @property
+    def journal_bytes(self) -> int:
+        """What its files take of the disk."""
+        return sum(padded(self.disk.open(f"{FOLDER}/{name}").size()) for name in self.disk.list_dir(FOLDER))
+
+    def held(self, fragment: bytes) -> Held | None:
+        return find(self.rows, fragment, self._node._commits.ahead)
+
     async def open(self, **changes: Any) -> NodeService:
         self.rows.check(also=[INLINE])
         settings: dict[str, Any] = {
@@ -101,7 +116,8 @@ class Rig:
             "volume_bytes": 4 * limits.MIB,
             "on_fatal": self.fatal.append,
         }
-        return await open_node(self.disk, self.kv, self.clock, self.random, **(settings | changes))
+        self._node = await open_node(self.disk, self.kv, self.clock, self.random, **(settings | changes))
+        return self._node
 
     def crash(self, random: Random) -> None:
         self.sim_disk.crash(random)
@@ -187,7 +203,7 @@ def whole(fragment: FragmentId, size: int = 10_000, **how: Any) -> bytes:
     return b"".join((header, *cells))
 
 
-def in_quarantine(kv: KV, fragment: bytes) -> list[tuple[bytes, Held, str]]:
+def in_quarantine(kv: Scans, fragment: bytes) -> list[tuple[bytes, Held, str]]:
     """(row key, what lies there, reason) of every damaged copy of one fragment, oldest first."""
     copies = [copy for copy in copies_of(kv, [fragment]) if copy.table == QUARANTINE]
     return [(copy.key, copy.held, copy.row[len(pack(copy.held)) :].decode()) for copy in copies]

@@ -11,15 +11,21 @@ from typing import Any
 
 import pytest
 
-from objstore.model.errors import InsufficientStorage
+from objstore.model.errors import Corrupt, InsufficientStorage
 from objstore.model.ids import BucketId
+from objstore.model.manifest import FragmentId
 from objstore.model.records import Space
 from objstore.node import commit, compaction
 from objstore.node.commit import IndexLost
 from objstore.node.journal import files_in, path_of
 from objstore.node.register_rows import REG
 from objstore.node.service import NodeService
+from objstore.node.volumes import BLOCK
 from objstore.wire.messages import (
+    FragDelete,
+    FragPut,
+    FragVerify,
+    Ok,
     PageAsk,
     RegAccept,
     RegAccepted,
@@ -36,7 +42,19 @@ from objstore.wire.messages import (
     RegState,
     Reply,
 )
-from tests.unit.node.rig import BUCKET, InlineExecutor, Rig, ask, ballot, fetch, level, run, with_node
+from tests.unit.node.rig import (
+    BUCKET,
+    InlineExecutor,
+    Rig,
+    ask,
+    ballot,
+    blob_in,
+    fetch,
+    level,
+    run,
+    whole,
+    with_node,
+)
 from tests.unit.node.test_registers import key
 
 P, TAG = 3, 2
@@ -366,6 +384,87 @@ def test_a_full_index_refuses_what_cannot_wait_and_keeps_what_does(monkeypatch: 
     run(main())
 
 
+def test_a_list_takes_nobody_along_who_finds_no_room_in_the_index() -> None:
+    """Deletes are what makes room."""
+
+    async def test(rig: Rig, node: NodeService) -> None:
+        await accept(node, b"a", 1)
+        await level(node)
+        await ask(node, RegPrepare(P, TAG, key(b"a"), ballot(2)))
+        rig.sim_kv.fail_commit = OSError(errno.ENOSPC, "full")
+        for time in range(3, 6):
+            listing = ask(node, RegScan(P, TAG, BUCKET, Space.OBJECT, b"", b"", 10))
+            deleting = accept(node, b"a", time)
+            scanned, deleted = await asyncio.gather(listing, deleting, return_exceptions=True)
+            assert isinstance(scanned, RegScanned) and scanned.names == [b"a"]
+            assert deleted == RegAccepted() or time == 3, "only the first one finds out"
+
+    with_node(test)
+
+
+def test_fragments_go_though_the_rows_that_wait_find_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Those that are deleted, or there would never be any; and those that rotted."""
+    monkeypatch.setattr(commit, "FLUSH_S", 0.01)
+
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open()
+        fragment, rotten = (FragmentId(blob_in(P), 0, shard) for shard in (1, 2))
+        for one in (fragment, rotten):
+            await ask(node, FragPut(P, one.pack()), whole(one))
+        rig.sim_disk.flip("volumes/00000001.vol", node.stats().used_bytes - BLOCK)
+        await accept(node, b"first", 1)
+        await level(node)
+        rig.sim_kv.capacity = rig.sim_kv.used + 200
+        await accept(node, b"a", 2, bytes(5000))
+        await asyncio.sleep(0.05)
+        with pytest.raises(Corrupt):
+            await ask(node, FragVerify(rotten.pack()))
+        assert await ask(node, FragDelete(P, fragment.pack())) == Ok()
+        assert node.stats().fragments == 0
+        assert node._commits.ahead and len(await fetch(node, RegRead(P, TAG, key(b"a"), True))) == 5000
+        rig.sim_kv.capacity = None
+        node = await after_power_cut(rig)
+        assert len(await fetch(node, RegRead(P, TAG, key(b"a"), True))) == 5000 and node.stats().fragments == 0
+        await node.close()
+
+    run(main())
+
+
+def test_a_node_starts_though_its_index_has_no_room_for_what_the_journal_has_more() -> None:
+    """Or no delete would ever make any."""
+
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open()
+        fragment = FragmentId(blob_in(P), 0, 1)
+        await ask(node, FragPut(P, fragment.pack()), whole(fragment))
+        await accept(node, b"old", 1)
+        await level(node)
+        await accept(node, b"old", 2, b"newer")
+        await accept(node, b"new", 3, bytes(5000))
+        counted = node._registers.totals.whole(P)
+        rig.crash(Random(1))
+        rig.sim_kv.capacity = rig.sim_kv.used
+        for _ in range(2):
+            node = await rig.open()
+            assert node._registers.totals.whole(P).digest == counted.digest
+            assert await fetch(node, RegRead(P, TAG, key(b"old"), True)) == b"newer"
+            assert await fetch(node, RegRead(P, TAG, key(b"new"), True)) == bytes(5000)
+            scanned = await ask(node, RegScan(P, TAG, BUCKET, Space.OBJECT, b"", b"", 10))
+            assert isinstance(scanned, RegScanned) and scanned.names == [b"new", b"old"]
+            assert await ask(node, FragDelete(P, fragment.pack())) == Ok()
+            assert await accept(node, b"old", 5, b"newer") == RegAccepted()
+            counted = node._registers.totals.whole(P)
+            rig.crash(Random(1))
+        rig.sim_kv.capacity = None
+        node = await rig.open()
+        assert not node._commits.ahead and not node.stats().fragments
+        await node.close()
+
+    run(main())
+
+
 def test_lists_go_on_while_the_index_takes_no_rows_and_show_what_waits() -> None:
     async def test(rig: Rig, node: NodeService) -> None:
         async def listed() -> list[tuple[bytes, bytes]]:
@@ -393,6 +492,7 @@ def test_lists_go_on_while_the_index_takes_no_rows_and_show_what_waits() -> None
         with pytest.raises(InsufficientStorage):  # repair wants the states, and can wait
             await ask(node, RegScan(P, TAG, BUCKET, Space.OBJECT, b"", b"", 10, with_state=True))
         rig.sim_kv.fail_commit = None
+        await level(node)
         assert await listed() == expected and wholes[1]
 
     with_node(test)

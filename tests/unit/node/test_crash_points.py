@@ -9,18 +9,21 @@ every word that it gave: with its index, and, as far as values and fragments go,
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable, Coroutine, Iterator
+from itertools import count
 from random import Random
+from typing import Any, TypeVar
 
 import pytest
 
 from objstore.model.clock import ZERO
-from objstore.model.errors import Fatal, NotFound, ObjstoreError
+from objstore.model.errors import Fatal, InsufficientStorage, NotFound, ObjstoreError, Overloaded
 from objstore.model.limits import KIB
 from objstore.model.manifest import FragmentId
 from objstore.model.records import Register, encode
 from objstore.node import index
 from objstore.node.service import TABLES, NodeService
-from objstore.node.volumes import BLOCK
+from objstore.node.volumes import BLOCK, padded
 from objstore.wire.messages import (
     FragDelete,
     FragPut,
@@ -39,6 +42,8 @@ from objstore.wire.messages import (
     RegRefused,
     RegStale,
     RegState,
+    Reply,
+    Request,
 )
 from tests.sim.kv import SimKV
 from tests.unit.node.rig import BITS, Rig, ask, ballot, blob_in, run, whole
@@ -50,6 +55,7 @@ FRAGMENTS = [FragmentId(blob_in(salt, salt), 0, salt % 3) for salt in range(5)]
 TOMBSTONE = encode(Register(b""))
 STEPS = 90  # changes at least that the history has; it says so when it has fewer
 WIDTH = 10  # cuts in one test
+T = TypeVar("T")
 
 
 class Power:
@@ -255,6 +261,52 @@ def test_the_cuts_reach_the_end_of_the_history() -> None:
         rig, history, _ = await play(1 << 30)
         rig.crash(Random(0))
         await _start_and_check(rig, history)
+
+    run(main())
+
+
+async def patiently(asked: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    """A client that asks twice."""
+    try:
+        return await asked()
+    except (InsufficientStorage, Overloaded):
+        return await asked()
+
+
+async def ask_patiently(node: NodeService, request: Request, payload: bytes = b"") -> Reply:
+    reply, _ = await patiently(lambda: node.handle(request, payload))
+    return reply
+
+
+class PatientHistory(History):
+    async def _stream(self, node: NodeService, fragment: FragmentId) -> None:
+        await patiently(lambda: super(PatientHistory, self)._stream(node, fragment))
+
+
+@pytest.mark.parametrize("error", [errno.ENOSPC, errno.EMFILE])
+def test_a_change_that_is_refused_once_breaks_no_word(error: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """For want of space or descriptors: the node goes on, and has nothing twice and no place taken."""
+
+    async def main() -> None:
+        for refused in range(STEPS - 10):  # the start has the others
+            rig, history, changes = Rig(), PatientHistory(), count()
+
+            def refuse(at: int = refused, changes: Iterator[int] = changes) -> None:
+                if next(changes) == at:
+                    raise OSError(error, "once")
+
+            node = await rig.open(volume_bytes=8 * BLOCK, record_file_bytes=2 * KIB)
+            history.node_id = node.id
+            rig.sim_disk.before_change = rig.sim_kv.before_change = refuse
+            with monkeypatch.context() as patch:
+                patch.setattr(f"{__name__}.ask", ask_patiently)
+                await history._play(node)
+            assert next(changes) > refused and not rig.fatal
+            await history.check(node)
+            held = sum(padded(extent.length) for extent in index.extents(rig.durable_rows))
+            assert (node.stats().used_bytes, node._volumes.reserved_bytes) == (held, 0)
+            await node.close()
+            await _start_and_check(rig, history)
 
     run(main())
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -13,8 +14,9 @@ from objstore.model.errors import Corrupt, InsufficientStorage, InvalidRequest, 
 from objstore.model.manifest import FragmentId
 from objstore.node import index
 from objstore.node.budget import PayloadBudget
-from objstore.node.service import NodeService
+from objstore.node.service import TABLES, NodeService
 from objstore.node.volumes import BLOCK, padded
+from objstore.ports import Write
 from objstore.wire.messages import (
     FragCommit,
     FragDelete,
@@ -34,7 +36,8 @@ from objstore.wire.messages import (
     Ok,
 )
 from tests.sim.disk import SimDisk, SimFile
-from tests.unit.node.rig import BITS, Rig, ask, blob_in, envelope, fetch, in_quarantine, whole, with_node
+from tests.sim.kv import SimKV
+from tests.unit.node.rig import BITS, Rig, ask, blob_in, envelope, fetch, in_quarantine, run, whole, with_node
 
 P = 3
 BLOB = blob_in(P)
@@ -53,7 +56,7 @@ async def stats(node: NodeService) -> NodeStatsReply:
 
 
 def offset_of(rig: Rig, fragment: FragmentId) -> int:
-    held = index.find(rig.rows, fragment.pack())
+    held = rig.held(fragment.pack())
     assert held is not None
     return held.extent.offset
 
@@ -168,7 +171,7 @@ def test_a_put_over_a_rotten_fragment_replaces_it_and_keeps_the_old_one_in_quara
         rig.sim_disk.flip(VOLUME, offset_of(rig, ONE) + len(raw) - 30)
         await put(node, ONE, raw)
         assert await ask(node, FragVerify(ONE.pack())) == Ok()
-        assert len(in_quarantine(rig.rows, ONE.pack())) == 1
+        assert len(in_quarantine(rig.durable_rows, ONE.pack())) == 1
         after = await stats(node)
         assert (after.fragments, after.used_bytes) == (1, 2 * padded(len(raw)))
 
@@ -191,7 +194,7 @@ def test_verify_quarantines_what_rotted(where: int | str) -> None:
         with pytest.raises(NotFound):
             await ask(node, FragRead(ONE.pack(), 0, 1))
         assert await ask(node, FragLocate(BLOB, 0)) == FragLocated([2])
-        ((_, held, reason),) = in_quarantine(rig.rows, ONE.pack())
+        ((_, held, reason),) = in_quarantine(rig.durable_rows, ONE.pack())
         assert held.partition == P and reason
         after = await stats(node)
         assert (after.fragments, after.data_changes[P]) == (1, 3)
@@ -251,7 +254,9 @@ def test_delete_gives_the_space_back_and_ignores_the_unknown() -> None:
         assert await ask(node, FragLocate(BLOB, 0)) == FragLocated([2])
         after = await stats(node)
         assert (after.fragments, after.used_bytes) == (1, padded(len(whole(fragments[2]))))
-        assert in_quarantine(rig.rows, ONE.pack()) == [], "a proof that nobody needs it covers quarantined copies"
+        assert in_quarantine(rig.durable_rows, ONE.pack()) == [], (
+            "a proof that nobody needs it covers quarantined copies"
+        )
         assert before - rig.sim_disk.used == padded(len(raw)) + padded(len(whole(fragments[0])))
 
     with_node(check)
@@ -293,7 +298,7 @@ def test_cancelled_puts_leak_neither_space_nor_claims() -> None:
             await ask(node, FragDelete(P, ONE.pack()))
             after = await stats(node)
             assert (after.fragments, after.used_bytes) == (0, 0)
-            assert rig.sim_disk.used == BLOCK, "only identity.json"
+            assert rig.sim_disk.used - rig.journal_bytes == BLOCK, "only identity.json"
 
     with_node(check)
 
@@ -356,6 +361,38 @@ def test_an_error_of_fsync_ends_the_node() -> None:
     with_node(check)
 
 
+class LastWord(SimKV):
+    """The commit that fails came through, as when the disk ends in the midst of its answer."""
+
+    ends = False
+
+    def commit(self, writes: Sequence[Write]) -> None:
+        super().commit(writes)
+        if self.ends:
+            raise OSError(errno.EIO, "gone")
+
+
+def test_what_a_last_commit_stored_after_all_is_whole_at_the_next_start() -> None:
+    """Whoever asked was told of a failure, so nobody would look for a hole there."""
+
+    async def main() -> None:
+        kv = LastWord(TABLES)
+        rig = Rig(kv=kv)
+        node = await rig.open()
+        kv.ends = True
+        with pytest.raises(Unavailable):
+            await put(node, ONE, whole(ONE))
+        assert rig.fatal
+        await node.close()
+        kv.ends = False
+        again = await rig.open()
+        assert (await stats(again)).fragments == 1
+        assert await ask(again, FragVerify(ONE.pack())) == Ok()
+        await again.close()
+
+    run(main())
+
+
 def cut(rig: Rig, path: str, size: int) -> None:
     """Truncate a volume behind the node's back."""
     content = rig.disk.read_file(path)
@@ -398,7 +435,7 @@ def test_what_a_volume_lost_is_no_longer_held(how: str, running: bool) -> None:
         for fragment in gone:
             with pytest.raises(NotFound):
                 await ask(again, FragRead(fragment.pack(), 0, 1))
-            ((_, held, reason),) = in_quarantine(rig.rows, fragment.pack())
+            ((_, held, reason),) = in_quarantine(rig.durable_rows, fragment.pack())
             assert held.partition == P and VOLUME in reason
         listed = await ask(again, FragList(P, b"", 10))
         assert isinstance(listed, FragListed)
@@ -433,16 +470,16 @@ def test_a_quarantined_copy_whose_volume_is_gone_holds_no_space() -> None:
         rig.sim_disk.flip(VOLUME, offset_of(rig, ONE) + 200)
         with pytest.raises(Corrupt):
             await ask(node, FragVerify(ONE.pack()))
-        ((_, _, reason),) = in_quarantine(rig.rows, ONE.pack())
+        ((_, _, reason),) = in_quarantine(rig.durable_rows, ONE.pack())
         rig.disk.unlink(VOLUME)
         await node.check_volumes()
-        ((_, held, kept_reason),) = in_quarantine(rig.rows, ONE.pack())
+        ((_, held, kept_reason),) = in_quarantine(rig.durable_rows, ONE.pack())
         after = await stats(node)
         assert (held.extent.length, kept_reason) == (0, reason)
-        assert (after.fragments, after.used_bytes, list(index.extents(rig.rows))) == (0, 0, [])
+        assert (after.fragments, after.used_bytes, list(index.extents(rig.durable_rows))) == (0, 0, [])
         await put(node, ONE, whole(ONE))
         assert await ask(node, FragDelete(P, ONE.pack())) == Ok()
-        assert in_quarantine(rig.rows, ONE.pack()) == []
+        assert in_quarantine(rig.durable_rows, ONE.pack()) == []
 
     with_node(check)
 
@@ -492,6 +529,65 @@ def test_what_is_on_its_way_into_a_removed_volume_fails_and_the_node_goes_on() -
     with_node(check)
 
 
+def test_who_writes_first_after_a_start_into_a_removed_volume_does_not_end_the_node() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        await put(node, ONE, whole(ONE))
+        await node.close()
+        again = await rig.open()
+        rig.disk.unlink(VOLUME)
+        other = FragmentId(BLOB, 0, 2)
+        await put(again, other, whole(other))
+        await again.check_volumes()
+        assert (await stats(again)).fragments == 0 and not rig.fatal
+        await put(again, other, whole(other))
+        assert await ask(again, FragVerify(other.pack())) == Ok()
+        await again.close()
+
+    with_node(check)
+
+
+def test_who_reads_back_from_a_removed_volume_sees_that_at_once() -> None:
+    """And what repair makes anew does not go where the next look would take it away again."""
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        other = FragmentId(BLOB, 0, 0)
+        for fragment in (ONE, other):
+            await put(node, fragment, whole(fragment))
+        rig.disk.unlink(VOLUME)
+        with pytest.raises(Corrupt, match="is gone"):
+            await ask(node, FragVerify(ONE.pack()))
+        await put(node, ONE, whole(ONE))
+        assert await ask(node, FragVerify(ONE.pack())) == Ok()
+        await node.check_volumes()
+        assert await ask(node, FragVerify(ONE.pack())) == Ok()
+        with pytest.raises(NotFound):
+            await ask(node, FragRead(other.pack(), 0, 1))
+
+    with_node(check)
+
+
+def test_a_volume_that_goes_while_another_is_looked_through_is_looked_through_next() -> None:
+    fragments = [FragmentId(blob_in(P, salt), 0, 1) for salt in range(4)]
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        for fragment in fragments:
+            await put(node, fragment, whole(fragment))
+        first, second = (f"volumes/{name}" for name in rig.disk.list_dir("volumes"))
+        rig.disk.unlink(first)
+        looking = asyncio.ensure_future(node.check_volumes())
+        while (await stats(node)).fragments == 4:
+            assert not looking.done()
+            await asyncio.sleep(0)
+        rig.disk.unlink(second)
+        with pytest.raises(Corrupt, match="is gone"):
+            await ask(node, FragVerify(fragments[2].pack()))
+        await looking
+        await node.check_volumes()
+        assert (await stats(node)).fragments == 0
+
+    with_node(check, volume_bytes=2 * padded(len(whole(ONE))))
+
+
 class NoMoreFiles(SimDisk):
     """A disk on which this process may not open anything further."""
 
@@ -504,14 +600,15 @@ class NoMoreFiles(SimDisk):
 
 
 def test_a_shortage_of_open_files_is_neither_rot_nor_the_end() -> None:
-    disk = NoMoreFiles()
+    disk, volume_bytes = NoMoreFiles(), padded(len(whole(ONE)))
 
     async def check(rig: Rig, node: NodeService) -> None:
-        await put(node, ONE, whole(ONE))
+        last, other = (FragmentId(BLOB, 0, shard) for shard in (0, 2))
+        for fragment in (ONE, last):  # each in its volume; the last one stays open
+            await put(node, fragment, whole(fragment))
         await node.close()
-        again = await rig.open(volume_bytes=4 * BLOCK)
+        again = await rig.open(volume_bytes=volume_bytes)
         disk.exhausted = True
-        other = FragmentId(BLOB, 0, 2)
         for request in (FragVerify(ONE.pack()), FragRead(ONE.pack(), 0, 1), FragPut(P, other.pack())):
             with pytest.raises(Overloaded, match="short of open files"):
                 await ask(again, request, whole(other))
@@ -521,7 +618,7 @@ def test_a_shortage_of_open_files_is_neither_rot_nor_the_end() -> None:
         assert not rig.fatal
         await again.close()
 
-    with_node(check, Rig(disk))
+    with_node(check, Rig(disk), volume_bytes=volume_bytes)
 
 
 def test_large_payloads_wait_for_each_other_and_too_many_are_refused() -> None:

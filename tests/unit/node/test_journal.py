@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 from collections.abc import Callable
 from pathlib import Path
@@ -24,7 +25,8 @@ from objstore.node.identity import TABLE as IDENTITY
 from objstore.node.journal import FOLDER, TABLE, files_in, path_of
 from objstore.node.lost import Life
 from objstore.node.service import TABLES, NodeService
-from objstore.ports import Buffer
+from objstore.node.space import Thresholds
+from objstore.ports import Buffer, File
 from objstore.wire.messages import (
     Ok,
     RegAccept,
@@ -189,6 +191,56 @@ def test_the_journal_replays_to_the_rows(seed: int, monkeypatch: pytest.MonkeyPa
         again = await rig.open(record_file_bytes=8 * KIB)
         check(rig, again)
         await again.close()
+
+    run(main())
+
+
+class Moods:
+    """A disk that refuses changes now and then, for want of space or descriptors; but never zeros in place."""
+
+    def __init__(self, rig: Rig, random: Random) -> None:
+        self.random = random
+        self.rate = 0.0
+        self._cut = journal._cut
+        rig.sim_disk.before_change = rig.sim_kv.before_change = self._change
+
+    def _change(self) -> None:
+        if self.random.random() < self.rate:
+            raise OSError(self.random.choice((errno.ENOSPC, errno.EMFILE)), "not now")
+
+    def cut(self, file: File, start: int, length: int) -> None:
+        rate, self.rate = self.rate, 0.0
+        self._cut(file, start, length)
+        self.rate = rate
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_it_does_so_though_changes_are_refused_now_and_then(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also while it is written again, because it was thought to be damaged."""
+    monkeypatch.setattr(compaction, "PAUSE_S", 0.0)
+    monkeypatch.setattr(compaction, "STEP_BYTES", 8 * KIB)
+
+    async def main() -> None:
+        rig, history = Rig(), History(seed)
+        node = await rig.open(record_file_bytes=4 * KIB)
+        moods = Moods(rig, history.random)
+        monkeypatch.setattr(journal, "_cut", moods.cut)
+        for _ in range(8):
+            moods.rate = 0.1
+            for _ in range(5):
+                await history.some(node, 5)
+            with contextlib.suppress(ObjstoreError):
+                await node._compactor.distrust()
+            moods.rate = 0.3
+            for _ in range(100):
+                await asyncio.sleep(0)
+            moods.rate = 0.0
+            await _until(lambda: not node._compactor.is_due)
+            await level(node)
+            check(rig, node)
+            history.check(told_by_rows(rig))
+        assert not rig.fatal
+        await node.close()
 
     run(main())
 
@@ -459,6 +511,45 @@ async def _filled(rig: Rig, count: int = 60) -> tuple[NodeService, Told]:
     return node, told_by_rows(rig)
 
 
+def test_what_was_deleted_gives_its_room_in_the_journal_back_on_a_small_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As large as a file of a large node: its first one would never have been compacted."""
+    monkeypatch.setattr(compaction, "PAUSE_S", 0.0)
+
+    async def test(rig: Rig, node: NodeService) -> None:
+        for i in range(200):
+            await ask(node, RegAccept(1, 2, key(b"%04d" % i), ballot(i + 1), b"l", b"s"), b"d" * 32 * KIB)
+        assert node.stats().free_bytes < 2 * MIB
+        for i in range(200):
+            await ask(node, RegAccept(1, 2, key(b"%04d" % i), ballot(i + 1000), b"", b""), b"")
+        await _until(lambda: node.stats().free_bytes > 6 * MIB)
+
+    with_node(test, capacity_bytes=8 * MIB)
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_full_node_keeps_less_garbage_in_its_journal(is_full: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compaction, "PAUSE_S", 0.0)
+
+    async def test(rig: Rig, node: NodeService) -> None:
+        for time in (1, 2):
+            for i in range(100):
+                if time == 1 or i < 80:
+                    await ask(node, RegAccept(1, 2, key(b"%04d" % i), ballot(time), b"l", b"s"), bytes(2000))
+        await level(node)
+        used = node._commits._journal.size_bytes
+        assert used > 1.7 * node._registers.live_bytes and not node._compactor.is_due
+        if is_full:
+            rig.sim_disk.capacity = rig.sim_disk.used + 24 * KIB
+        rig.clock.now += 1
+        await asyncio.sleep(0.1)
+        await _until(lambda: not node._compactor.is_due)
+        assert (node._commits._journal.size_bytes < used) == is_full
+        assert node.report().level == "ok" or not is_full, "there was garbage enough"
+        check(rig, node)
+
+    with_node(test, record_file_bytes=8 * KIB, reserve_bytes=0, thresholds=Thresholds(near=0.9))
+
+
 async def _until(met: Callable[[], bool]) -> None:
     """Let everybody else go on; no time passes."""
     for _ in range(100_000):
@@ -506,6 +597,95 @@ def test_a_journal_that_lost_a_file_is_written_again_from_the_index(
         check(rig, last)
         assert rig.kv.get(TABLE, b"incomplete") is None
         await last.close()
+
+    run(main())
+
+
+@pytest.mark.parametrize("failing", range(1, 6))
+def test_a_journal_that_is_written_again_lacks_nothing_when_a_commit_of_that_fails(
+    failing: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Of all of them the one with the last rows, too: nobody would notice before the index is lost."""
+    monkeypatch.setattr(compaction, "PAUSE_S", 0.0)
+    monkeypatch.setattr(compaction, "STEP_BYTES", 4 * KIB)
+
+    async def main() -> None:
+        rig = Rig()
+        node, _ = await _filled(rig)
+        await node.close()
+        rig.disk.unlink(path_of(node.id, files_in(rig.disk)[node.id][0]))
+        again = await rig.open(record_file_bytes=4 * KIB)
+        commits = 0
+
+        def fail_once() -> None:
+            nonlocal commits
+            commits += 1
+            if commits == failing:
+                raise FULL
+
+        rig.sim_kv.before_change = fail_once
+        await _until(lambda: rig.kv.get(TABLE, b"incomplete") is None)
+        assert commits >= 6
+        await again.close()
+        check(rig, again)
+
+    run(main())
+
+
+def test_a_journal_of_promises_alone_that_lost_a_file_has_a_newest() -> None:
+    """There is no value to write again; yet who finds no file after a power cut takes the journal for lost."""
+
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open(record_file_bytes=1)
+        for time in (1, 2, 3):
+            await ask(node, RegPrepare(1, 0, key(b"a"), ballot(time)))
+        rig.crash(Random(1))
+        old = files_in(rig.disk)[node.id]
+        rig.disk.unlink(path_of(node.id, old[0]))
+        await rig.open()
+        await _until(lambda: not set(old).intersection(files_in(rig.disk).get(node.id, [])))
+        rig.crash(Random(1))
+        last = await rig.open()
+        assert last.id == node.id
+        assert await ask(last, RegPrepare(1, 0, key(b"a"), ballot(2))) == RegRefused(ballot(3))
+        await last.close()
+
+    run(main())
+
+
+def test_an_old_file_that_cannot_be_removed_is_no_damage_and_goes_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compaction, "PAUSE_S", 0.0)
+
+    async def main() -> None:
+        rig = Rig()
+        node, told = await _filled(rig)
+        records = node._commits._journal
+        unlink, failed, missed = records._unlink, 0, 0
+
+        def fail_once(number: int) -> None:
+            nonlocal failed, missed
+            unlink(number)  # its name is gone, and that is not durable
+            failed += 1
+            missed += records.first <= number
+            if failed == 1:
+                raise OSError(errno.EMFILE, "Too many open files")
+
+        async def distrust() -> None:
+            raise AssertionError("nothing is damaged")
+
+        monkeypatch.setattr(records, "_unlink", fail_once)
+        monkeypatch.setattr(node._compactor, "distrust", distrust)
+        for time in range(100, 200):
+            await ask(node, RegAccept(1, 7, key(b"again"), ballot(time), b"l", b"s"), b"d" * 1000)
+        await _until(lambda: failed > 1 and not node._compactor.is_due)
+        await level(node)
+        assert told_by_rows(rig).items() >= told.items()
+        assert missed == 0, "who reads the journal meanwhile takes it for damaged"
+        sizes = [len(rig.disk.read_file(path_of(node.id, number))) for number in files_in(rig.disk)[node.id]]
+        assert abs(records.size_bytes - sum(sizes)) < records.file_bytes
+        check(rig, node)
+        await node.close()
 
     run(main())
 

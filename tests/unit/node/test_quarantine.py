@@ -8,7 +8,7 @@ from objstore.model.errors import Corrupt
 from objstore.model.manifest import FragmentId
 from objstore.node import index
 from objstore.node.index import Held
-from objstore.node.quarantine import DAY_S, Bounds, overdue
+from objstore.node.quarantine import DAY_S, Bounds, overdue, since_ms
 from objstore.node.service import NodeService
 from objstore.node.volumes import Extent, padded
 from objstore.wire.messages import FragVerify
@@ -31,7 +31,7 @@ def quarantined(ages_days: list[int], length: int = 100) -> SimKV:
 
 def gone(kv: SimKV, bounds: Bounds) -> list[int]:
     """Their ages in days."""
-    return [1000 - copy.since_ms // DAY_MS for copy in overdue(kv, bounds, 1000 * DAY_MS)]
+    return [1000 - since_ms(copy) // DAY_MS for copy in overdue(kv, bounds, 1000 * DAY_MS)]
 
 
 def test_copies_go_by_age_and_by_bytes_the_oldest_first() -> None:
@@ -61,8 +61,8 @@ def test_the_space_of_old_copies_comes_back() -> None:
         before = rig.sim_disk.used
         assert (await stats(node)).used_bytes == sum(sizes)
         await node.check_volumes()
-        assert in_quarantine(rig.rows, fragments[0].pack()) == []
-        assert len(in_quarantine(rig.rows, fragments[1].pack())) == 1
+        assert in_quarantine(rig.durable_rows, fragments[0].pack()) == []
+        assert len(in_quarantine(rig.durable_rows, fragments[1].pack())) == 1
         assert (await stats(node)).used_bytes == sizes[1]
         rig.clock.now += 20 * DAY_S
         await node.check_volumes()

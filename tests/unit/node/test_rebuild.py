@@ -2,19 +2,61 @@
 
 from __future__ import annotations
 
+import errno
 from random import Random
 
+import pytest
+
+from objstore.model.errors import Fatal
 from objstore.model.manifest import FragmentId
 from objstore.node import index
+from objstore.node.journal import FOLDER
 from objstore.node.rebuild import rebuild_index
 from objstore.node.service import TABLES, NodeService
 from objstore.node.volumes import BLOCK
 from objstore.ports import KV
-from objstore.wire.messages import FragDelete, FragList, FragListed, FragPut, FragVerify, NodeStats, NodeStatsReply, Ok
+from objstore.wire.messages import (
+    FragDelete,
+    FragList,
+    FragListed,
+    FragPut,
+    FragVerify,
+    NodeStats,
+    NodeStatsReply,
+    Ok,
+    RecPull,
+    RecPulled,
+    RegAccept,
+)
+from tests.sim.disk import SimDisk, SimFile
 from tests.sim.kv import SimKV
-from tests.unit.node.rig import BITS, CLUSTER, Rig, ask, blob_in, run, whole
+from tests.unit.node.rig import BITS, CLUSTER, Rig, ask, ballot, blob_in, run, whole
+from tests.unit.node.test_registers import key
 
 PARTITIONS = 1 << BITS
+
+
+class BadFile(SimFile):
+    bad = range(0)
+
+    def pread(self, length: int, offset: int) -> bytes:
+        if self.bad.start < offset + length and offset < self.bad.stop:
+            raise OSError(errno.EIO, "bad sector")
+        return super().pread(length, offset)
+
+
+class BadSectors(SimDisk):
+    """Some bytes of some files cannot be read, nor what is read with them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.bad: dict[str, range] = {}
+
+    def open(self, path: str, *, create: bool = False) -> SimFile:
+        super().open(path, create=create)
+        file = BadFile(self, self._file(path))
+        file.bad = self.bad.get(path, file.bad)
+        return file
 
 
 def rows(kv: KV) -> dict[str, list[tuple[bytes, bytes]]]:
@@ -54,7 +96,7 @@ def test_damaged_and_torn_envelopes_are_stepped_over() -> None:
     async def main() -> None:
         rig = Rig()
         await filled(rig)
-        held = {key: index.unpack(row) for key, row in rig.kv.scan(index.FRAG, b"")}
+        held = {key: index.unpack(row) for key, row in rig.durable_rows.scan(index.FRAG, b"")}
         random = Random(6)
         broken = random.sample(sorted(held), 8)
         for i, fragment in enumerate(broken):
@@ -69,11 +111,61 @@ def test_damaged_and_torn_envelopes_are_stepped_over() -> None:
     run(main())
 
 
+@pytest.mark.parametrize("bad", [0, 10_000])
+def test_a_bad_sector_costs_a_node_without_its_store_what_lies_there(bad: int) -> None:
+    """In a volume, and in the journal of its former life."""
+
+    async def main() -> None:
+        disk = BadSectors()
+        rig = Rig(disk)
+        fragments = [FragmentId(blob_in(3, salt), 0, 1) for salt in range(9)]
+        node = await rig.open()
+        for fragment in fragments:
+            assert await ask(node, FragPut(3, fragment.pack()), whole(fragment, 40_000)) == Ok()
+            await ask(node, RegAccept(3, 2, key(fragment.pack()), ballot(1), b"l", b"s"), bytes(5000))
+        await node.close()
+        paths = [f"{folder}/{name}" for folder in ("volumes", FOLDER) for name in disk.list_dir(folder)]
+        disk.bad = dict.fromkeys(paths, range(bad, bad + 1))
+        rig.kv = SimKV(TABLES)
+        again = await rig.open()
+        verified = [await ask(again, FragVerify(fragment.pack())) for fragment in fragments[1:]]
+        assert verified == 8 * [Ok()]
+        reply = await ask(again, RecPull(3, b"", 100))
+        assert isinstance(reply, RecPulled) and reply.damaged
+        assert len(reply.keys) == (7 if bad else 0), "without the header of its file none can be read"
+        await again.close()
+
+    run(main())
+
+
+def test_a_disk_that_gives_nothing_back_is_not_taken_for_an_empty_one() -> None:
+    """What is not found is punched out."""
+
+    async def main() -> None:
+        disk = BadSectors()
+        rig = Rig(disk)
+        fragment = FragmentId(blob_in(3), 0, 1)
+        node = await rig.open()
+        assert await ask(node, FragPut(3, fragment.pack()), whole(fragment, 1_000_000)) == Ok()
+        await node.close()
+        (name,) = disk.list_dir("volumes")
+        disk.bad = {f"volumes/{name}": range(1_000_000)}
+        rig.kv = SimKV(TABLES)
+        with pytest.raises(Fatal, match="Check its disk"):
+            await rig.open()
+        disk.bad = {}
+        again = await rig.open()
+        assert await ask(again, FragVerify(fragment.pack())) == Ok()
+        await again.close()
+
+    run(main())
+
+
 def test_a_node_without_its_store_serves_its_fragments_again_and_drops_garbage() -> None:
     async def main() -> None:
         rig = Rig()
         await filled(rig)
-        before = {key for key, _ in rig.kv.scan(index.FRAG, b"")}
+        before = {key for key, _ in rig.durable_rows.scan(index.FRAG, b"")}
         rig.kv = SimKV(TABLES)
         node = await rig.open(volume_bytes=64 * BLOCK)
         found: set[bytes] = set()
@@ -86,7 +178,7 @@ def test_a_node_without_its_store_serves_its_fragments_again_and_drops_garbage()
             assert await ask(node, FragVerify(fragment)) == Ok()
         stats = await ask(node, NodeStats())
         assert isinstance(stats, NodeStatsReply)
-        assert rig.sim_disk.used == stats.used_bytes + BLOCK, "one more block for identity.json"
+        assert rig.sim_disk.used - rig.journal_bytes == stats.used_bytes + BLOCK, "one more block for identity.json"
         await node.close()
 
     run(main())

@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from objstore.engine.vouching import UNASKED_S
 from objstore.model.errors import Overloaded
 from objstore.model.manifest import FragmentId
 from objstore.model.scrubbing import CYCLE_S, ScrubControl, ScrubFound, ScrubMode, ScrubRound
@@ -263,7 +264,7 @@ def test_clients_that_call_are_in_its_way_and_those_that_called_before_are_not()
         async def calling() -> None:
             while True:
                 bench.calls += 1
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(UNASKED_S)
 
         async with bench:
             clients = asyncio.create_task(calling())
@@ -339,7 +340,7 @@ class Stock:
             await ask(self.node, FragPut(5, name), whole(FragmentId.unpack(name)))
 
     def extent(self, number: int) -> index.Extent:
-        held = index.find(self.rig.rows, self.names[number])
+        held = self.rig.held(self.names[number])
         assert held is not None
         return held.extent
 
@@ -390,7 +391,7 @@ def test_each_kind_of_damage_is_found_and_nothing_else(kind: str, found: ScrubFo
         unseen = mode == "quick" and kind == "corrupt"  # a quick round reads headers
         expected = ScrubFound() if unseen else found
         assert await stock.scrubbed(mode) == expected
-        left = index.find(rig.rows, stock.names[1])
+        left = rig.held(stock.names[1])
         assert (left is None) == (expected.total == 1)
         assert node.stats().fragments == 3 - expected.total
         assert node.report().damaged == expected.total

@@ -64,7 +64,7 @@ class Fill:
 
 async def small_node(rig: Rig, megabytes: int = 64, **settings: object) -> NodeService:
     rig.sim_disk.capacity = megabytes * MIB
-    return await rig.open(capacity_bytes=1 << 40, reserve_bytes=2 * MIB, thresholds=RISING, **settings)
+    return await rig.open(**{"capacity_bytes": 1 << 40, "reserve_bytes": 2 * MIB, "thresholds": RISING, **settings})
 
 
 def with_small_node(test, **settings) -> None:  # type: ignore[no-untyped-def]
@@ -119,6 +119,24 @@ def test_a_stream_of_repair_is_let_in_where_new_data_is_not() -> None:
         assert isinstance(await ask(node, FragOpen(5, name, 100_000, backfill=True)), FragOpened)
 
     with_small_node(test)
+
+
+def test_a_node_that_refuses_repair_for_its_reserve_says_that_it_takes_nothing() -> None:
+    """Small nodes keep a twentieth free, which is where the last level begins: they never got there."""
+
+    async def test(rig: Rig, node: NodeService) -> None:
+        fill = Fill(node)
+        while await fill.put(backfill=True):
+            rig.clock.now += 1
+        assert "reserved" in fill.refused[True]
+        rig.clock.now += 1
+        assert node.report().level == "backfill"
+        while node.report().level == "backfill":
+            await fill.delete()
+            rig.clock.now += 1
+        assert await fill.put(backfill=True)
+
+    with_small_node(test, reserve_bytes=64 * MIB // 10)
 
 
 def test_what_others_keep_on_the_disk_makes_it_smaller_and_does_not_count_as_ours() -> None:

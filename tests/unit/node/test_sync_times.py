@@ -14,4 +14,4 @@ def test_it_is_the_median_of_the_last_minute() -> None:
         times.note(20 + number, 1.0)
     assert times.usual_s(30.0) == 1.0, "one slow sync is no slow disk"
     assert times.usual_s(29 + RECENT_S) == 0.0, "long ago"
-    assert times.histogram.count == SAMPLE_MIN + 9
+    assert sum(times.histogram.counts) == SAMPLE_MIN + 9

@@ -260,8 +260,8 @@ def test_the_segments_of_a_blob_and_the_shards_of_a_bucket_spread_over_partition
     found = topology(cluster(6))
     hits = Counter(found.partition_of_blob(bytes(16), segment) for segment in range(3200))
     assert set(hits) == set(PARTITIONS) and max(hits.values()) < 150
-    assert 8 <= len(found.partitions_of(BUCKET, Space.OBJECT)) <= 16
-    assert found.partitions_of(BUCKET, Space.OBJECT) != found.partitions_of(BucketId(bytes(15) + b"1"), Space.OBJECT)
+    assert 8 <= len(found.partitions_of(BUCKET)) <= 16
+    assert found.partitions_of(BUCKET) != found.partitions_of(BucketId(bytes(15) + b"1"))
 
 
 def test_placement_keys_are_what_they_were_when_the_data_was_written() -> None:
@@ -296,7 +296,7 @@ def test_a_scan_of_a_bucket_looks_wherever_one_of_its_registers_may_be(
     space: Space, name: bytes, bucket: BucketId
 ) -> None:
     found = TOPOLOGY
-    partitions = found.partitions_of(bucket, space)
+    partitions = found.partitions_of(bucket)
     assert found.partition_of_register(RegisterKey(bucket, space, name)) in partitions
     assert list(partitions) == sorted(set(partitions))
     assert bucket != SYSTEM_BUCKET or len(partitions) == 1
@@ -309,7 +309,7 @@ def test_a_map_of_one_partition_places_everything_there() -> None:
     nodes = cluster(6)
     found = Topology(ClusterMap("c", CODE, 0, "isal", tuple(nodes), View(1, compute_layout(nodes, CODE, 0))))
     assert found.partition_of_blob(b"x" * 16, 9) == 0
-    assert found.partitions_of(BUCKET, Space.PART) == (0,)
+    assert found.partitions_of(BUCKET) == (0,)
 
 
 def test_member_outside_the_layout_owns_nothing_even_when_nobody_else_can_stand_in() -> None:

@@ -49,7 +49,7 @@ class Stored:
 @dataclass
 class Acceptors:
     """Implements repair.ports.Calls. That a node is down is known at once, that it is silent when the time is over;
-    `before_call` may raise."""
+    a machine without power is both. `before_call` may raise."""
 
     names: tuple[NodeId, ...]
     show_promises: bool = True
@@ -71,11 +71,11 @@ class Acceptors:
     ) -> tuple[m.Reply, bytes]:
         self.before_call(node, request)
         await asyncio.sleep(0)
-        if node in self.down:
-            raise Unreachable(f"{node} is down")
         if node in self.silent:
             await asyncio.sleep(timeout_s)
             raise DeadlineExceeded(f"{node} is silent")
+        if node in self.down:
+            raise Unreachable(f"{node} is down")
         return self.answer(node, request, bytes(payload))
 
     def table(self, node: NodeId, partition: int) -> dict[bytes, Stored]:
@@ -284,17 +284,14 @@ class World:
         peers = Proposers(self.acceptors, self.coordinator)
         return Registers(peers, StillClock(wall_ms), Seeded(seed), copying=copying)  # type: ignore[arg-type]
 
-    def transition(self, seed: int) -> Transition:
-        registers = self.registers(seed, 2_000_000)
+    def transition(self, seed: int, wall_ms: int = 2_000_000) -> Transition:
+        return Transition(self.acceptors, self.coordinator, self.registers(seed, wall_ms).settle)  # type: ignore[arg-type]
 
-        async def settle(key: RegisterKey) -> None:
-            await registers.change(key, lambda body: Outcome())
-
-        return Transition(self.acceptors, self.coordinator, settle)  # type: ignore[arg-type]
-
-    async def change_layout(self, seed: int, layout: Layout, out: tuple[NodeId, ...] = ()) -> str:
+    async def change_layout(
+        self, seed: int, layout: Layout, out: tuple[NodeId, ...] = (), *, wall_ms: int = 2_000_000
+    ) -> str:
         """Begin and go on as far as possible, as a leader that knows only the map. Why it stopped, or ""."""
-        transition = self.transition(seed)
+        transition = self.transition(seed, wall_ms)
         now = self.coordinator.now()
         if now.map.next is None and (now.map.current.layout != layout or now.map.current.out != out):
             step = await transition.begin(now, layout, out)

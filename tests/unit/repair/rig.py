@@ -15,7 +15,7 @@ from objstore.model.cluster import ClusterMap, ErasureCode, decode_map, encode_m
 from objstore.model.survey import Survey, decode_survey
 from objstore.repair.service import Repairer
 from objstore.repair.settings import RepairSettings
-from tests.sim.cluster import PARTITION_BITS, SimClock, SimCluster, SimNode, SimRandom
+from tests.sim.cluster import PARTITION_BITS, SimClock, SimCluster, SimNode, SimRandom, collect_nothing
 from tests.sim.network import SimTransport
 
 SETTINGS = RepairSettings(
@@ -65,6 +65,7 @@ class Repaired:
     sim: SimCluster
     settings: RepairSettings = SETTINGS
     repairers: dict[str, Repairer] = field(default_factory=dict)
+    free: Callable[[], object] = collect_nothing
 
     async def start(self, name: str) -> None:
         await self.sim._as(name, self._start(name))
@@ -76,7 +77,7 @@ class Repaired:
         directory.start()
         transport = SimTransport(self.sim.network, name)
         seed = SimRandom(self.sim.seed + len(self.repairers) + 77)
-        repairer = Repairer(coordinator, directory, transport, clock, seed, self.settings, name)
+        repairer = Repairer(coordinator, directory, transport, clock, seed, self.settings, name, free=self.free)
         repairer.start()
         self.repairers[name] = repairer
 

@@ -30,9 +30,9 @@ def a_map(names: str = "ABCDEFGH", out: str = "", *, joint: bool = False) -> Clu
 
 def health(**states: str) -> dict[NodeId, Health]:
     """Everybody else is up."""
-    found = {NodeId(name): Health(Status.UP, 9.0, 0.0) for name in "ABCDEFGH"}
+    found = {NodeId(name): Health(Status.UP, 0.0) for name in "ABCDEFGH"}
     for name, status in states.items():
-        found[NodeId(name)] = Health(Status(status), 1.0, 7.0)
+        found[NodeId(name)] = Health(Status(status), 7.0)
     return found
 
 
@@ -91,6 +91,8 @@ def test_node_back_under_its_name_replaces_the_member_that_is_out() -> None:
     assert decide(a_map(out="A"), health(A="out"), [newcomer]) == Replace(NodeId("A"), newcomer)
     assert decide(a_map(), health(A="down"), [newcomer]) == Nothing(), "the old one may come back yet"
     assert decide(a_map(), health(), [newcomer]) == Nothing(), "two live nodes of one name are a mistake"
+    both = [lease("A", name), newcomer]
+    assert decide(a_map(out="A"), health(A="out"), both) == Nothing(), "the old one is back, and not steady yet"
     assert decide(a_map(out="A"), health(A="out"), [lease("new", "another")]) == Nothing()
 
 
@@ -112,6 +114,6 @@ def test_a_map_under_recovery_is_left_alone() -> None:
     ],
 )
 def test_nodes_that_fail_together_go_out_together(absent_s: float, status: str, *, soon: bool) -> None:
-    states = {**health(A="out"), NodeId("B"): Health(Status(status), 1.0, absent_s)}
+    states = {**health(A="out"), NodeId("B"): Health(Status(status), absent_s)}
     assert more_out_soon(states, (NodeId("A"),), 10.0) is soon
     assert not more_out_soon(states, (NodeId("A"), NodeId("B")), 10.0)

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from itertools import pairwise
 
+import pytest
+
 from objstore.engine.rebuilding import Job, Slot, Stored
 from objstore.engine.types import Placed
 from objstore.model.cluster import ClusterMap, ErasureCode, Node, View
@@ -15,6 +17,7 @@ from objstore.model.manifest import BlobRef
 from objstore.model.survey import Kind
 from objstore.placement.layout import compute_layout
 from objstore.placement.topology import Topology
+from objstore.repair import dispatcher
 from objstore.repair.dispatcher import FAILED_AFTER, Dispatcher, Parked, Silence
 from objstore.repair.inventory import Inventory
 from objstore.repair.pace import Pace
@@ -188,6 +191,36 @@ def test_parked_work_comes_back_when_nodes_do() -> None:
         bench.judge()
         await bench.work(8)
         assert bench.inventory.tally.histogram == [0, 0, 0, 8]
+
+    run(main, 3)
+
+
+def test_what_is_found_whole_and_hurt_again_while_others_have_their_turn_ends_no_work(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The look at the data judges a segment just when it is taken from the agenda, and then hears of another loss."""
+
+    async def main() -> None:
+        monkeypatch.setattr(dispatcher, "PLANNED_AT_ONCE", 1)
+        bench = Bench(1)
+        holdings, blob = bench.inventory.holdings, bench.blobs[0]
+        partition = bench.topology.partition_of_blob(blob.id, 0)
+        where = bench.topology.data_owners(partition)[0], partition, blob.id + bytes(5)
+
+        changes: list[object] = []
+
+        def changing() -> Silence:
+            if not bench.inventory.agenda and not changes:
+                changes.append(where)
+                holdings.note_stored(*where)
+                bench.judge()
+                holdings.note_deleted(*where)
+            return Silence()
+
+        monkeypatch.setattr(bench.dispatcher, "_ask_silence", changing)
+        asyncio.get_running_loop().call_later(1, bench.judge)
+        await bench.work(5)
+        assert changes and len(bench.executor.done) == 1
 
     run(main, 3)
 

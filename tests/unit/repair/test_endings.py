@@ -8,12 +8,16 @@ from typing import Any
 
 import pytest
 
-from objstore.engine.engine import Engine
-from objstore.model.errors import InvalidPart, NoSuchBucket, NoSuchUpload
+from objstore.adapters.clock import SystemClock
+from objstore.engine.engine import Engine, Operations
+from objstore.model import limits
+from objstore.model.errors import NoSuchBucket, NoSuchUpload, QuorumLost
 from objstore.model.ids import BucketId, uuid7
 from objstore.model.records import PartState, Register, RegisterKey, Space, decode, encode, part_name
-from objstore.register.change import Outcome
+from objstore.register.change import Change, Outcome
+from objstore.repair import garbage
 from objstore.wire.messages import RegPull, RegPulled
+from tests.s3.memory_engine import MemoryEngine
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get
@@ -61,7 +65,7 @@ async def until_forgotten(sim: SimCluster) -> None:
     raise AssertionError("tombstones are still there")
 
 
-async def upload_of(engine: Engine, key: str, *parts: bytes) -> tuple[str, list[tuple[int, str]]]:
+async def upload_of(engine: Operations, key: str, *parts: bytes) -> tuple[str, list[tuple[int, str]]]:
     upload = await engine.create_upload("b", key, {})
     named = []
     for number, data in enumerate(parts, 1):
@@ -187,6 +191,27 @@ def test_a_part_that_was_overlooked_when_its_upload_was_forgotten_keeps_what_the
     run(main, 71)
 
 
+def test_who_reads_what_was_uploaded_long_ago_can_end_that_though_it_is_replaced() -> None:
+    """Nobody knows of the upload any more, so what the object has retired looks like parts that were not chosen."""
+
+    async def main() -> None:
+        async with MappedCluster(66) as sim:
+            one = sim.engines[0]
+            await one.create_bucket("b")
+            upload, named = await upload_of(one, "k", b"first")
+            await one.complete_upload("b", "k", upload, named)
+            repaired = Repaired(sim, replace(IMPATIENT, garbage_delay_s=40.0, tombstone_age_s=3.0))
+            await repaired.start("r1")
+            await until(sim, spaces_left=[Space.OBJECT, Space.BUCKET], fragments_left=SHARDS)
+            await asyncio.sleep(20)
+            await one.put_object("b", "k", body(b"second"), 6, {})
+            await asyncio.sleep(20)
+            assert fragments(sim) == SHARDS
+            await until(sim, spaces_left=[Space.OBJECT, Space.BUCKET], fragments_left=0)
+
+    run(main, 66)
+
+
 @pytest.mark.parametrize("replaced", [False, True])
 def test_an_upload_whose_gateway_died_after_the_commit_is_finished(replaced: bool) -> None:
     async def main() -> None:
@@ -248,6 +273,67 @@ def test_an_attempt_that_has_not_committed_waits_for_its_client_however_long() -
     run(main, 66)
 
 
+def test_an_attempt_that_made_the_object_since_it_was_looked_at_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+    """INV-9: by the clock of its gateway it is old. No upload named it, then it made the object, and the gateway died.
+    Were it forgotten, a repeat of the Complete would bring the old object back once the operation is forgotten too."""
+    monkeypatch.setattr(limits, "OPS_KEPT_MAX", 1)
+
+    async def main() -> None:
+        engine = MemoryEngine()
+        await engine.create_bucket("b")
+        upload, named = await upload_of(engine, "k", b"old")
+        registers: Any = engine.registers
+        change, listed, goes_on = registers.change, asyncio.Event(), asyncio.Event()
+
+        async def ambush(key: RegisterKey, how: Change, **more: Any) -> bytes:
+            if how.__module__ == garbage.__name__:
+                goes_on.set()
+                with pytest.raises(QuorumLost):
+                    await completing
+            elif key.space is Space.UPLOAD and goes_on.is_set():
+                raise QuorumLost("the gateway dies")
+            elif key.space is Space.UPLOAD:
+                listed.set()
+                await goes_on.wait()
+            result: bytes = await change(key, how, **more)
+            return result
+
+        registers.change = ambush
+        completing = asyncio.create_task(engine.complete_upload("b", "k", upload, named))
+        await listed.wait()
+        nothing: Any = None
+        collector = garbage.Garbage(nothing, registers, nothing, SystemClock(), SETTINGS)
+        where = RegisterKey((await engine.get_bucket("b")).id, Space.OBJECT, b"k")
+        await collector._collect_object(where, SystemClock().wall_ms() + 1000)
+        registers.change = change
+        for _ in range(2):
+            await engine.put_object("b", "k", body(b"newer"), 5, {})
+        await engine.complete_upload("b", "k", upload, named)
+        assert (await engine.head_object("b", "k")).size == 5
+
+    asyncio.run(main())
+
+
+def test_a_completion_that_stood_still_until_its_upload_was_forgotten_has_succeeded() -> None:
+    async def main() -> None:
+        engine = MemoryEngine()
+        await engine.create_bucket("b")
+        upload, named = await upload_of(engine, "k", b"part")
+        registers: Any = engine.registers
+        change = registers.change
+
+        async def ambush(key: RegisterKey, how: Change, **more: Any) -> bytes:
+            if how.__qualname__.startswith("Multipart._end."):
+                await change(key, lambda _: Outcome(b"", b""))
+            result: bytes = await change(key, how, **more)
+            return result
+
+        registers.change = ambush
+        assert (await engine.complete_upload("b", "k", upload, named)).size == 4
+
+    asyncio.run(main())
+
+
 def test_no_part_of_an_upload_goes_while_an_attempt_to_complete_it_is_open() -> None:
     """The attempt names part 1, and its gateway died; parts that were replaced do go. The others are still the
     client's: it may complete the upload with them (INV-7)."""
@@ -292,8 +378,7 @@ def test_a_commit_that_comes_days_late_brings_nothing_back(then: str) -> None:
             left = [Space.OBJECT] if then == "replaced" else []
             await until(sim, spaces_left=[*left, Space.BUCKET], fragments_left=0)
             paused.open()
-            with pytest.raises((NoSuchUpload, InvalidPart)):
-                await late
+            assert (await late).size == 4, "it was made, and its key still knows that"
             await until(sim, spaces_left=[*left, Space.BUCKET], fragments_left=0)
             if then == "replaced":
                 assert await get(one, "b", "k") == b"new"

@@ -8,12 +8,14 @@ from itertools import count, pairwise
 
 import pytest
 
+from objstore.cluster.port import REPAIR_CONTROL_KEY
 from objstore.engine.announcing import announcement
 from objstore.engine.engine import Engine
 from objstore.engine.types import ALWAYS
 from objstore.model.errors import GivenUp
 from objstore.model.manifest import BlobRef
 from objstore.model.notification import PUT, Origin
+from objstore.model.survey import RepairControl, encode_control
 from objstore.repair import garbage
 from objstore.repair.deletion import Breaker
 from tests.sim.cluster import SimClock
@@ -108,6 +110,28 @@ def test_the_survey_says_how_much_deleted_data_is_still_to_go_and_when() -> None
     run(main, 44)
 
 
+def test_what_was_deleted_gives_its_space_back_while_repair_is_paused() -> None:
+    async def main() -> None:
+        async with MappedCluster(45) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b")
+            repaired = Repaired(sim, IMPATIENT)
+            await repaired.start("r1")
+            for i in range(4):
+                await engine.put_object("b", f"k{i}", body(bytes(50_000)), 50_000, {})
+            await repaired.until(lambda s: s.objects.total == 4 and s.objects.full == 4)
+            await sim.coordinator("").put(REPAIR_CONTROL_KEY, encode_control(RepairControl(paused=True)))
+            await repaired.until(lambda s: s.repair.state == "paused")
+            for i in range(3):
+                await engine.delete_object("b", f"k{i}")
+            told = await repaired.until(lambda s: s.returning.bytes == 150_000)
+            assert told.returning.until_ms > 0, "it is said when"
+            gone = await repaired.until(lambda s: sum(n.fragments for n in s.nodes.values()) == 6)
+            assert gone.repair.state == "paused"
+
+    run(main, 45)
+
+
 def test_what_was_replaced_just_now_can_be_read_on_while_something_older_goes() -> None:
     """A register names all that it retired, each with its time: were the delay asked of the oldest only, a reader that
     began before the last overwrite would find its bytes gone (INV-7)."""
@@ -154,7 +178,10 @@ def test_what_cannot_go_now_holds_up_no_others() -> None:
     assert garbage.next_round(due[:3], due[0]) == [due[1], due[2], due[0]], "each once"
 
 
-def test_the_circuit_breaker_stops_deletions_and_says_so() -> None:
+@pytest.mark.parametrize("named", [True, False])
+def test_the_circuit_breaker_stops_what_clients_did_not_delete_and_says_so(named: bool) -> None:
+    """Were it to stop what they did, a cluster on which much is replaced would fill up with it."""
+
     async def main() -> None:
         async with MappedCluster(43) as sim:
             engine = sim.engines[0]
@@ -162,17 +189,36 @@ def test_the_circuit_breaker_stops_deletions_and_says_so() -> None:
             repaired = Repaired(sim, replace(IMPATIENT, deletions_per_hour=12))
             await repaired.start("r1")
             for i in range(5):
-                await engine.put_object("b", f"k{i}", body(bytes(50_000)), 50_000, {})
-            await repaired.until(lambda s: s.objects.total == 5)
-            for i in range(5):
-                await engine.delete_object("b", f"k{i}")
-            stopped = await repaired.until(lambda s: "hourly limit" in s.repair.reason)
+                if named:
+                    await engine.put_object("b", f"k{i}", body(bytes(50_000)), 50_000, {})
+                    await engine.delete_object("b", f"k{i}")
+                else:
+                    await store_without_commit(engine, f"k{i}", 50_000)
+            await repaired.until(lambda s: sum(n.fragments for n in s.nodes.values()) == (0 if named else 3 * 6))
             await asyncio.sleep(30)
             survey = await repaired.survey()
-            assert stopped.repair.state == "idle" and survey is not None
-            assert sum(n.fragments for n in survey.nodes.values()) == 3 * 6
+            assert survey is not None and survey.repair.state == "idle"
+            assert sum(n.fragments for n in survey.nodes.values()) == (0 if named else 3 * 6)
+            assert ("hourly limit" in survey.repair.reason) is not named
 
     run(main, 43)
+
+
+def test_however_many_uploads_end_they_are_forgotten_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with MappedCluster(45) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b")
+            for i in range(20):
+                await engine.abort_upload("b", f"k{i}", await engine.create_upload("b", f"k{i}", {}))
+            repaired = Repaired(sim, replace(IMPATIENT, orphan_round_s=30.0, upload_age_s=5.0, tombstone_age_s=5.0))
+            await repaired.start("r1")
+            await asyncio.sleep(120)
+            assert {m.service.stats().registers for m in sim.machines if m.service} <= {0, 1}, "the bucket's name"
+
+    monkeypatch.setattr(garbage, "PER_ROUND", 2)
+    monkeypatch.setattr(garbage, "PER_ROUND_MIN", 2)
+    run(main, 45)
 
 
 def test_the_breaker_opens_again_after_an_hour() -> None:

@@ -143,10 +143,10 @@ def test_following_plans_ends_with_every_shard_once_and_no_node_twice(
     for _ in range(30):
         step = plan({shard: "".join(nodes) for shard, nodes in holdings.items()})
         assert not step.blocked and not step.waiting
-        if not step.has_work:
+        actions = [*step.rebuild, *step.move, *step.trim]
+        if not actions:
             break
         readable = len(holdings)
-        actions = [*step.rebuild, *step.move, *step.trim]
         done = data.draw(st.permutations(actions))[: data.draw(st.integers(1, len(actions)))]
         if any(isinstance(action, Trimmed) for action in done):
             done = [action for action in done if isinstance(action, Trimmed)][:1]

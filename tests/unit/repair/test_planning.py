@@ -14,7 +14,7 @@ from objstore.cluster.topology import apply, discard, look, stage
 from objstore.model.cluster import ClusterMap, ErasureCode, Node, NodeLease, View, decode_map, encode_lease, encode_map
 from objstore.model.errors import Conflict, InvalidRequest
 from objstore.model.ids import NodeId
-from objstore.model.plan import Add, Drain, Plan, Remove, decode_plan, encode_plan
+from objstore.model.plan import Add, Drain, Plan, Remove, Replace, decode_plan, encode_plan
 from objstore.model.survey import NodeHoldings, ObjectCounts, Survey
 from objstore.placement.layout import compute_layout
 from objstore.repair.controller import CarryOut, Continue, Drop, Nothing, decide, wanted_out
@@ -198,6 +198,23 @@ def test_one_that_has_begun_cannot_be_discarded_but_goes_back_when_it_cannot_beg
         world.survey = None
         await world.lead()
         assert world.plan is not None and world.plan.state == "applied"
+
+    run(main, 4)
+
+
+@pytest.mark.parametrize("state", ["applied", "begun"])
+def test_one_whose_new_node_cannot_be_reached_can_be_discarded(state: str) -> None:
+    """It has a lease, but does not answer (a firewall, say), and nobody else can take its place."""
+
+    async def main() -> None:
+        world = World(a_map("ABC"), more="E")
+        await world.applied(Replace(NodeId("C"), "C", NodeId("E"), "E"))
+        assert world.plan is not None
+        world._put(PLAN_KEY, encode_plan(msgspec.structs.replace(world.plan, state=state)))  # type: ignore[arg-type]
+        world.acceptors.down = {NodeId("E"): None}
+        await world.lead()
+        assert world.now.map.current.epoch == 1 and world.now.map.next is None
+        assert await discard(world.coordinator)  # type: ignore[arg-type]
 
     run(main, 4)
 

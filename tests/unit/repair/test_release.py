@@ -11,7 +11,7 @@ from objstore.model.cluster import NodeLease
 from objstore.model.errors import Unreachable
 from objstore.model.ids import NodeId
 from objstore.ports import Buffer
-from objstore.repair.term import release_journals
+from objstore.repair.transition import release_journals
 from objstore.wire import messages as m
 from tests.unit.repair.acceptors import make_world
 

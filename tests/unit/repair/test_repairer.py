@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from dataclasses import replace
 from itertools import pairwise
 
@@ -20,6 +21,7 @@ from objstore.node.service import TABLES
 from objstore.register.change import body_of
 from objstore.repair import term
 from objstore.wire.messages import FragDelete, FragVerify
+from tests.sim import layouts
 from tests.sim.cluster import SimClock, SimCluster, SimNode, SimRandom
 from tests.sim.disk import SimDisk
 from tests.sim.kv import SimKV
@@ -61,6 +63,27 @@ def test_a_quiet_cluster_is_reported_full_and_idle() -> None:
             assert survey.repair.state == "idle"
             assert sum(one.fragments for one in survey.nodes.values()) == 8 * 6  # 8 of the 12 are not inline
             assert all(one.missing == 0 for one in survey.nodes.values())
+
+    run(main, 1)
+
+
+def test_a_leader_that_reaches_no_node_does_not_say_that_there_is_nothing_or_all_is_lost() -> None:
+    async def main() -> None:
+        async with MappedCluster(1) as sim:
+            stored = await filled(sim)
+            repaired = Repaired(sim)
+            await repaired.start("r1")
+            await repaired.until(lambda s: s.objects.total == len(stored) and is_full(s))
+            sim.network.blocked.update((name, node.name) for name in ("r1", "r2") for node in sim.machines)
+            await asyncio.sleep(10.0)
+            last = await repaired.survey()
+            assert last is not None and is_full(last)
+            repaired.kill("r1")
+            await repaired.start("r2")
+            await asyncio.sleep(20.0)
+            assert repaired.repairers["r2"].is_leader and await repaired.survey() == last
+            sim.network.blocked.clear()
+            await repaired.until(lambda s: s.leader == "r2" and s.objects.total == len(stored) and is_full(s))
 
     run(main, 1)
 
@@ -187,6 +210,48 @@ def test_with_too_few_nodes_it_says_that_it_is_blocked_and_heals_when_one_comes(
             await sim.start_node(sim.machines[1])
             await repaired.until(lambda s: is_full(s) and s.repair.state == "idle")
             await check_all(sim, stored)
+
+    run(main, 5)
+
+
+def test_where_nobody_can_stand_in_for_the_dead_an_operator_can_add_a_node() -> None:
+    """Of two that died each would have to take metadata in place of the other."""
+
+    async def main() -> None:
+        async with MappedCluster(5, nodes=6) as sim:
+            stored = await filled(sim, 6)
+            repaired = Repaired(sim)
+            await repaired.start("r1")
+            await repaired.until(lambda s: s.objects.total == len(stored) and is_full(s))
+            for machine in sim.machines[1:3]:
+                sim.kill(machine)
+            stuck = await repaired.until(lambda s: "cannot be prepared" in s.repair.reason)
+            assert stuck.can_lose == 0
+            new = sim.add_machine()
+            await sim.start_node(new)
+            await layouts.add(sim, new)
+            assert await layouts.has_share(sim, new)
+            await repaired.until(lambda s: s.can_lose == 1)
+            assert len((await repaired.map()).current.out) == 2
+            await check_all(sim, stored)
+
+    run(main, 5)
+
+
+def test_a_node_that_is_back_and_does_not_answer_repair_holds_up_no_plan() -> None:
+    async def main() -> None:
+        async with MappedCluster(5) as sim:
+            repaired = Repaired(sim)
+            await repaired.start("r1")
+            victim, new = sim.machines[2], sim.add_machine()
+            sim.kill(victim)
+            await repaired.until(lambda s: s.epoch == 2)
+            sim.network.blocked.add(("r1", victim.name))
+            await sim.start_node(victim)
+            await repaired.until(lambda s: s.repair.reason == "n3 cannot be prepared to take metadata: no answer")
+            await sim.start_node(new)
+            await layouts.add(sim, new)
+            assert await layouts.has_share(sim, new)
 
     run(main, 5)
 
@@ -438,6 +503,26 @@ def test_metadata_replicas_that_missed_a_write_get_it_without_a_reader() -> None
                 assert await get(sim.engines[1], "b", f"k{i}") == b"v%d" % i
 
     run(main, 11)
+
+
+def test_what_a_term_knew_goes_with_it() -> None:
+    """On a busy machine leases end now and then, and each term reads all there is."""
+
+    def terms() -> int:
+        return sum(isinstance(one, term.Term) for one in gc.get_objects())
+
+    async def main() -> None:
+        async with MappedCluster(1) as sim:
+            stored = await filled(sim)
+            repaired = Repaired(sim, free=gc.collect)
+            await repaired.start("r1")
+            for _ in range(3):
+                await repaired.until(lambda s: s.objects.total == len(stored))
+                await sim.coordinator("").delete(REPAIR_LEADER_KEY)
+                await asyncio.sleep(5.0)
+            assert terms() == 1
+
+    run(main, 1)
 
 
 def test_whoever_led_once_leads_again_though_its_calls_run_out_of_time() -> None:

@@ -37,6 +37,8 @@ QUIET = Situation(ErasureCode(4, 2), members=8, live=8)
             "waiting",
             r"n3 is full \(NODE_FULL\): 2 objects whole, but not at home until there is room",
         ),
+        ({"debt": 9}, "running", "metadata replicas are brought up to date"),
+        ({"debt": 9, "closed": ["n3"]}, "blocked", "metadata replicas wait, as n3 has no room for more: delete"),
         ({"debt": 9, "silent": ["n3"], "rebuild_in_s": 6.0, "waiting": 9}, "waiting", "n3 does not answer; .* in 6 s"),
         ({"debt": 9, "silent": ["n2", "n5"]}, "waiting", "n2 n5 do not answer; their share .* unless they return"),
         ({"debt": 1, "hopeless": 1}, "failed", "too many shards of 1 object are damaged; restore or delete"),

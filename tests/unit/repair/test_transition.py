@@ -140,6 +140,39 @@ def test_a_newcomer_that_cannot_be_made_to_forget_is_left_out() -> None:
     run(main, 5)
 
 
+def test_newcomers_without_power_are_not_waited_for() -> None:
+    """Others may have come back meanwhile, and be needed."""
+
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        dark = NodeId("D")
+        world.acceptors.down, world.acceptors.silent = {dark: None}, {dark}
+        began = asyncio.get_running_loop().time()
+        assert await world.change_layout(2, layout_of("ABCDEF", ["ABD"])) == ""
+        assert world.coordinator.now().map.current.out == (dark,)
+        assert asyncio.get_running_loop().time() - began < 3
+
+    run(main, 5)
+
+
+def test_one_that_is_out_and_has_nobody_to_stand_in_for_it_holds_a_change_up_and_no_more() -> None:
+    """Its stand-in D is gone too. If A became an owner again without an answer, what it holds would count (INV-6)."""
+
+    async def main() -> None:
+        world = make_world("ABCD", ["ABC"])
+        stored = await fill(world)
+        a, d, layout = NodeId("A"), NodeId("D"), layout_of("ABCD", ["ABC"])
+        world.acceptors.down = {a: None}
+        assert await world.change_layout(2, layout, (a,)) == ""
+        world.acceptors.down = {a: None, d: None}
+        why = await world.change_layout(3, layout, (a, d))
+        assert why == "A cannot be prepared to take metadata: no answer"
+        assert world.coordinator.now().map.current.out == (a,)
+        await check(world, stored)
+
+    run(main, 5)
+
+
 def test_what_a_newcomer_held_from_an_earlier_time_is_forgotten() -> None:
     async def main() -> None:
         world = make_world("ABCDEF", ["ABC"])
@@ -156,9 +189,10 @@ def test_what_a_newcomer_held_from_an_earlier_time_is_forgotten() -> None:
 # --- accepted, but never chosen ------------------------------------------------------------------------------
 
 
-async def stray_then_later_write(show_promises: bool) -> list[bytes]:
+async def stray_then_later_write(show_promises: bool, leader_ms: int = 2_000_000) -> list[bytes]:
     """Chosen: w. A proposer has B's and A's promise for ballot 10 and reached only A, then died. B and C are fenced
-    and synced without A. A gateway with a slow clock then writes at ballot 8, through D and E alone."""
+    and synced without A; D and E may have w before, from somebody who read it. A gateway with a slow clock then writes
+    at ballot 8, through D and E alone."""
     world = make_world("ABCDE", ["ABC"], show_promises=show_promises)
     key = key_of(0)
     partition = Topology(world.coordinator.now().map).partition_of_register(key)
@@ -173,7 +207,11 @@ async def stray_then_later_write(show_promises: bool) -> list[bytes]:
     assert base.acceptor.accepted < Ballot.unpack(ten) == base.acceptor.promised
 
     world.acceptors.down = {NodeId("A"): None}
-    assert await world.change_layout(2, layout_of("ABCDE", ["ADE"])) == ""
+    layout = layout_of("ABCDE", ["ADE"])
+    assert (await world.transition(2).begin(world.coordinator.now(), layout, ())).held_up == ""
+    if leader_ms < 10:
+        assert await words(world.registers(5), key) == [b"w"]
+    assert await world.change_layout(2, layout, wall_ms=leader_ms) == ""
     slow = world.registers(3, wall_ms=8)
     await append(slow, key, b"acked")
     world.acceptors.down = {NodeId("D"): None}  # the next majority is A and E
@@ -182,6 +220,11 @@ async def stray_then_later_write(show_promises: bool) -> list[bytes]:
 
 def test_a_stray_accept_on_an_unfenced_owner_never_hides_a_later_write() -> None:
     assert run(lambda: stray_then_later_write(True), 7)[0] == [b"w", b"acked"]
+
+
+def test_nor_where_the_clock_of_the_leader_lags_too() -> None:
+    """Its first round is refused. That a read finds w everywhere then is no end of it: D and E would not know of 10."""
+    assert run(lambda: stray_then_later_write(True, leader_ms=7), 7)[0] == [b"w", b"acked"]
 
 
 def test_canary_without_promises_in_the_sync_that_write_would_be_lost() -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 from typing import cast
 
 import pytest
 
 from objstore.model.errors import ConfigError, ObjstoreError, QuorumLost, Unavailable, Unreachable
 from objstore.rpc.client import TcpTransport
-from objstore.rpc.server import serve
+from objstore.rpc.server import COMPLAINT_S, Complaints, serve
 from objstore.wire.connection import NONCE_BYTES, Connection, Event, Kind, NotUnderstood, ReplyReceived, Side
 from objstore.wire.frames import Buffer, encode_frame
 from objstore.wire.messages import ErrorReply, NodeStats, Ok, Ping, Request
@@ -50,6 +51,32 @@ def test_a_bug_in_a_handler_is_logged_and_answered_and_the_connection_goes_on(
     run(main())
     [record] = caplog.records
     assert record.exc_info is not None and record.exc_info[0] is ZeroDivisionError
+
+
+def test_who_is_refused_again_and_again_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        async with cluster_of_two(Scripted()) as (_, server):
+            stranger = TcpTransport(b"another secret", CLUSTER)
+            for _ in range(5):
+                with pytest.raises(Unreachable, match="secrets of the two sides differ"):
+                    await stranger.call(server.address, Ping(), timeout_s=PATIENCE_S)
+            await stranger.close()
+
+    asyncio.run(main())
+    [record] = caplog.records
+    assert re.search(r"connection from this machine dropped: .*secrets of the two sides differ", record.getMessage())
+
+
+def test_what_was_not_logged_is_counted(caplog: pytest.LogCaptureFixture) -> None:
+    complaints = Complaints()
+    for now in (0.0, 1.0, 2.0, COMPLAINT_S, COMPLAINT_S + 1):
+        complaints.say("n3", "another secret", now)
+    complaints.say("n4", "another secret", COMPLAINT_S + 1)
+    assert [record.getMessage() for record in caplog.records] == [
+        "connection from n3 dropped: another secret",
+        "connection from n3 dropped: another secret (and 2 more since that was last said)",
+        "connection from n4 dropped: another secret",
+    ]
 
 
 def test_a_handler_that_is_cancelled_from_inside_is_answered_and_gives_its_place_back() -> None:
@@ -369,19 +396,3 @@ def test_a_handler_whose_client_has_gone_runs_to_its_end(caplog: pytest.LogCaptu
     with caplog.at_level(logging.WARNING):
         asyncio.run(main())
     assert caplog.records == []
-
-
-def test_a_cluster_id_learned_late_is_checked_from_then_on() -> None:
-    async def main() -> None:
-        server = await serve(Scripted(), "127.0.0.1", 0, SECRET, "")
-        stranger = TcpTransport(SECRET, "c2")
-        await stranger.call(server.address, Ping(), timeout_s=PATIENCE_S)
-        await stranger.close()
-        server.set_cluster_id(CLUSTER)
-        stranger = TcpTransport(SECRET, "c2")
-        with pytest.raises(Unreachable, match="the client belongs to cluster c2, the server to cluster c1"):
-            await stranger.call(server.address, Ping(), timeout_s=PATIENCE_S)
-        await stranger.close()
-        await server.close()
-
-    asyncio.run(main())

@@ -97,3 +97,12 @@ def test_a_run_without_end_is_told() -> None:
 
     with pytest.raises(Endless):
         run(for_ever, 1, within_s=1000)
+
+
+def test_a_set_of_tasks_has_the_same_order_wherever_they_lie_in_memory() -> None:
+    async def main() -> list[asyncio.Task[None]]:
+        tasks = [asyncio.create_task(asyncio.sleep(0), name=str(number)) for number in range(50)]
+        return list((await asyncio.wait(tasks))[0])
+
+    first, second = run(main, 1)[0], run(main, 1)[0]
+    assert [task.get_name() for task in first] == [task.get_name() for task in second]
