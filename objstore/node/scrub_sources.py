@@ -118,6 +118,8 @@ class Fragments:
         return self._volumes.kept_bytes if mode == "full" else self._store.count * BLOCK
 
     async def step(self, at: bytes, mode: ScrubMode) -> Step | None:
+        if not at:  # a round begins, perhaps in the middle of another
+            self._page = []
         while self._page and self._page[-1][0] <= at:
             self._page.pop()
         if not self._page:

@@ -16,6 +16,7 @@ from objstore.model.scrubbing import CYCLE_S, ScrubControl, ScrubFound, ScrubMod
 from objstore.node import index
 from objstore.node.scrub import REST_MIN_S, SAVE_S, Scrub, Step, is_due
 from objstore.node.scrub_place import FILE, Place, Places
+from objstore.node.scrub_sources import Fragments
 from objstore.node.service import NodeService
 from objstore.node.volumes import padded
 from objstore.wire.messages import FragDelete, FragPut, FragVerify
@@ -399,6 +400,22 @@ def test_each_kind_of_damage_is_found_and_nothing_else(kind: str, found: ScrubFo
         await node.close()
 
     run(main, 20)
+
+
+def test_a_round_that_is_begun_anew_in_the_middle_leaves_no_fragment_out() -> None:
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open(scrub_rate=1)
+        stock = Stock(rig, node, 3)
+        await stock.fill()
+        assert node._scrub is not None
+        (source,) = (one for one in node._scrub._sources if isinstance(one, Fragments))
+        first, second, third = sorted(stock.names)
+        steps = [await source.step(at, "full") for at in (b"", first, second, b"")]
+        assert [step.at for step in steps if step] == [first, second, third, first]
+        await node.close()
+
+    run(main, 21)
 
 
 def test_damage_counts_until_the_fragment_is_made_anew_or_not_needed_any_more() -> None:
