@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import shake_128
@@ -18,6 +19,8 @@ from objstore.local.supervisor import Member, StartFailed, Supervisor
 from objstore.testing import tree
 from objstore.testing.cluster import LocalCluster
 from objstore.testing.traffic import Traffic
+from tests.process.faults import Faults
+from tests.process.outages import Outages
 
 SIZES = (0, 1, 1000, 32 * 1024, 40_000, 300_000, 2_000_000)
 
@@ -162,6 +165,7 @@ def test_a_flipped_bit_is_never_served(shared: LocalCluster) -> None:
     for shard in (0, 3):
         shared.corrupt("flipped", "k", shard)
     assert client.get("flipped", "k") == tree.content(file)
+    Faults(shared, Outages(), random.Random(0)).heal()  # status hears of it only later, in the next test
 
 
 def test_the_status_tells_the_truth_the_moment_a_node_dies(shared: LocalCluster) -> None:

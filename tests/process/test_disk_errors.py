@@ -19,6 +19,7 @@ import pytest
 from objstore.admin.status import Status
 from objstore.local.supervisor import StartFailed
 from objstore.model.survey import UNREAD_S
+from objstore.node.commit import FLUSH_S
 from objstore.testing.cluster import LocalCluster
 from objstore.testing.s3client import S3Client
 from tests.process.load import content
@@ -94,13 +95,13 @@ def test_a_node_stops_at_the_first_error_of_its_disk_and_nobody_notices(
 ) -> None:
     client = cluster.s3_client()
     switch.write_text(f"{kind} {name}\n")
-    written = 0
+    written, deadline = 0, time.monotonic() + 12 * FLUSH_S  # the index is written by the clock, not by the count
     while cluster.member(name).condition != "ended":
         key = f"{kind}-{written % 4}"
         client.put("disk", key, content(key, 50_000))
         assert client.get("disk", key) == content(key, 50_000)
         written += 1
-        assert written < 400, "the node goes on although its disk fails"
+        assert time.monotonic() < deadline, "the node goes on although its disk fails"
     last = cluster.log_tail(name).splitlines()
     assert any("The disk of this node failed" in line and "Check or replace it." in line for line in last), last
     try:
@@ -109,15 +110,19 @@ def test_a_node_stops_at_the_first_error_of_its_disk_and_nobody_notices(
         assert "Input/output error" in str(failed)
     read_everything(client)
     switch.unlink()
-    if cluster.member(name).condition == "ended":
-        cluster.start(name)
+    cluster.restart(name)  # one that seems to run may be on its way out
     cluster.wait_healthy(90)
     others = [node for node in cluster.node_names if node != name]
     read_everything_without(cluster, *random.Random(kind).sample(others, 2))
 
 
 def test_shards_that_cannot_be_read_are_replaced_by_others_and_made_again(cluster: LocalCluster, switch: Path) -> None:
+    client, small = cluster.s3_client(), [f"small{number}" for number in range(40)]  # so many that n6 has to serve one
+    for key in small:
+        client.put("disk", key, content(key, 70_000))
     switch.write_text("read n6\n")
+    for key in small:
+        assert client.get("disk", key) == content(key, 70_000)
     read_everything_without(cluster, "n1")
     assert cluster.member("n6").condition == "ready"
     log = cluster.folder / "logs" / "n6.log"

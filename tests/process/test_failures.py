@@ -66,6 +66,7 @@ def test_a_gateway_that_died_is_missed_and_one_that_was_stopped_is_not(cluster: 
     assert [(one.name, one.state) for one in status.gateways] == [("g1", "down"), ("g2", "up")]
     assert status.verdict == "DEGRADED" and "GATEWAY_DOWN" in {reason.code for reason in status.reasons}
     cluster.start("g1")
+    cluster.wait_healthy()  # it serves before the coordinator knows of it
     cluster.stop("g1")
     status = cluster.wait_healthy()
     assert [one.name for one in status.gateways] == ["g2"]

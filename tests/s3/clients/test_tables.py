@@ -13,13 +13,15 @@ WRITERS = 3
 def _commit_at_once(
     client: Client, script: str, folder: Path, kill_a_node_during: Callable[..., None], committed: str
 ) -> None:
-    """A node dies once `committed`, what the first commit of a writer stores, is there."""
+    """A node dies once `committed`, what the first commit of a writer stores, is there. Writers hold back their last
+    commit until then."""
     job = python_jobs(client, script, folder)
     job("create", str(WRITERS))
     writers = [start_python_job(client, script, folder, "append", str(number)) for number in range(WRITERS)]
     try:
         kill_a_node_during(writers[-1], committed)
     finally:
+        (client.home / "killed").touch()
         for writer in writers:
             finished(writer)
     job("check", str(WRITERS))

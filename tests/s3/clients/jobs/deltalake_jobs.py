@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 
 from arro3.core import Array, DataType, Table
 from deltalake import DeltaTable, QueryBuilder, write_deltalake
@@ -20,6 +21,8 @@ def create(_writers: str) -> None:
 def append(writer: str) -> None:
     """Each commit creates the next file of the log, which must not be there yet."""
     for number in range(COMMITS):
+        while number == COMMITS - 1 and not os.path.exists("killed"):
+            time.sleep(0.02)
         write_deltalake(TABLE, _row(int(writer), number), mode="append", storage_options=OPTIONS)
 
 

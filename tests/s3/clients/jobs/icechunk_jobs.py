@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from datetime import UTC, datetime
 
 import icechunk
@@ -29,6 +30,8 @@ def append(writer: str) -> None:
     """Each commit replaces the head of the branch, if it is still the one that was read."""
     repository = icechunk.Repository.open(storage())
     for number in range(COMMITS):
+        while number == COMMITS - 1 and not os.path.exists("killed"):
+            time.sleep(0.02)
         while True:
             session = repository.writable_session("main")
             array = zarr.open_array(session.store)
