@@ -34,7 +34,8 @@ clients: $(VENV)/.installed-test
 
 prove: clients
 	$(BIN)/python -m tests.sim.explorer --schedules 200000 --jobs 2
-	$(BIN)/python -m tests.sim --start 60 --seeds 2140 --jobs 2 --minutes 20
+	$(BIN)/python -m tests.sim --start 20 --seeds 2180 --jobs 2 --minutes 17
+	$(BIN)/python -m tests.sim --start 100000 --seeds 200 --jobs 2 --minutes 3  # with boards
 	$(BIN)/python -m tests.sim --canaries --jobs 2
 	OBJSTORE_LONG=1 $(BIN)/pytest -m long
 	$(BIN)/python -m tests.process.chaos --seconds 60 --seed 1 --seeds 2

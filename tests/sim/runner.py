@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from objstore.engine import reserving, writing
 from objstore.model import limits
 from tests.sim import buckets, checks, uploads
+from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
 from tests.sim.faults import Faults
 from tests.sim.history import History
@@ -20,6 +21,7 @@ from tests.sim.versions import Versions
 from tests.sim.workload import Workload, make_bucket
 
 CONVERGE_S = 180.0  # virtual seconds
+WITH_BOARDS = 100_000  # from this seed on nodes and gateways share a machine (INV-29)
 ENDLESS_S = 1800.0
 
 
@@ -69,6 +71,7 @@ async def _scenario(plan: Plan, report: Report) -> None:
             "tombstone_age_s": plan.tombstone_age_s,
         },
         quick=frozenset(f"n{number}" for number in range(1, plan.nodes + 1, 2)),
+        boards=SimBoards(plan.seed, missed=0.05) if plan.seed >= WITH_BOARDS else None,
     )
     async with cluster:
         work = Workload(cluster, plan.keys, plan.clients, plan.operations, plan.pause_s, quiet=plan.quiet)

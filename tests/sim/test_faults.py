@@ -11,7 +11,7 @@ from tests.sim.runner import run_seed
 from tests.sim.search import run_twice, search
 
 ROOT = Path(__file__).parents[2]
-SEEDS = range(60)  # and those that once failed, below; `make prove` goes on from there
+SEEDS = range(20)  # and those that once failed, below; `make prove` goes on from there
 AT_A_TIME = 10
 REGRESSIONS = {
     20: "an operator's change of the layout whose answer was lost",
