@@ -28,8 +28,42 @@ class Access(Line, kw_only=True, omit_defaults=True):
     duration_ms: float
 
 
-def write(level: int, line: Access) -> None:
-    """Where LOG is enabled for this level."""
+def write(
+    level: int,
+    now_ms: int,
+    request_id: str,
+    remote: str | None,
+    access_key: str,
+    method: str,
+    path: str,
+    operation: str,
+    status: int,
+    *,
+    seconds: float,
+    bytes_out: int,
+    bytes_in: int = 0,
+    error: str = "",
+) -> None:
+    """`level`: INFO or DEBUG."""
+    if not LOG.isEnabledFor(level):
+        return
+    line = Access(
+        ts=timestamp(now_ms),
+        level="info" if level == logging.INFO else "debug",
+        event=f"{method} {path} {status}",
+        logger=LOG.name,
+        request_id=request_id,
+        remote=remote,
+        access_key=access_key,
+        method=method,
+        path=path,
+        operation=operation,
+        status=status,
+        error=error,
+        bytes_in=bytes_in,
+        bytes_out=bytes_out,
+        duration_ms=round(seconds * 1e6) / 1000,
+    )
     for handler in _ROOT.handlers:
         if level >= handler.level:
             take = getattr(handler, "take", None)

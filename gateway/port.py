@@ -23,6 +23,7 @@ from objstore.engine.types import (
     VersionPage,
     WriteCondition,
 )
+from objstore.engine.watching import Watch
 from objstore.model import notification
 from objstore.model.identity import Identity, RoleIdentity, Session
 from objstore.model.records import NO_LOCK, BucketState, Lock, ObjectVersion
@@ -36,6 +37,9 @@ Finish: TypeAlias = Callable[[], dict[str, str]]
 class IdentityStore(Protocol):
     async def find(self, access_key: str) -> Identity | None:
         """None: no such key, or a disabled one. At most 2 s old."""
+
+    def peek(self, access_key: str) -> Identity | None:
+        """As `find`; None also where that would have to wait."""
 
     async def find_role(self, name: str) -> RoleIdentity | None:
         """At most 2 s old."""
@@ -105,6 +109,12 @@ class Engine(Protocol):
         """Put these bytes behind those of `base`, which was read before and must still be there; None: there was no
         object, and it is made with these `headers` and `tags`. `finish` gives the checksums of the whole.
         InvalidWriteOffset, TooManyParts, NotAppendable (versioned)."""
+
+    def watch(self, bucket: str, key: str) -> Watch | None:
+        """None: a change of this object could not be told without waiting."""
+
+    def is_unchanged(self, watch: Watch) -> bool:
+        """True: `head_object`, and `get_bucket` without `fresh`, say now what they have said since the watch began."""
 
     async def head_object(self, bucket: str, key: str, version_id: str | None = None) -> ObjectInfo:
         """The newest version, or the one that is named. NoSuchKey, NoSuchVersion, IsDeleteMarker."""

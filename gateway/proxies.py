@@ -19,18 +19,18 @@ class Proxies:
 
     def __init__(self, networks: Sequence[str]) -> None:
         self._networks = [ip_network(network) for network in networks]
-        self._are_ours = lru_cache(maxsize=1024)(self._is_ours)
+        self.is_proxy = lru_cache(maxsize=1024)(self._is_ours)
 
     def client_of(self, request: web.BaseRequest) -> web.BaseRequest:
         """The request as its client has sent it: `remote` and `secure`."""
-        if not self._networks or not self._are_ours(remote := request.remote or ""):
+        if not self._networks or not self.is_proxy(remote := request.remote or ""):
             return request
         for seen in reversed(",".join(request.headers.getall("X-Forwarded-For", ())).split(",")):
             address = _address(seen)
             if address is None:
                 break
             remote = str(address)
-            if not self._are_ours(remote):
+            if not self.is_proxy(remote):
                 break
         scheme = request.headers.getall("X-Forwarded-Proto", (request.scheme,))[-1].rpartition(",")[2].strip().lower()
         return request.clone(remote=remote, scheme="https" if scheme == "https" else "http")

@@ -63,6 +63,7 @@ class Access:
         self._now_ms = now_ms
         self._context: dict[str, tuple[str, ...]] | None = None
         self.bucket: BucketInfo | None = None  # that was looked at last, as of the check of this request
+        self._asked: list[Policy] = []
         self._seen: dict[_Name, tuple[ObjectInfo, str]] = {}  # whose ACL allows what no policy does, with which grant
 
     async def check_operation(self, operation: Operation) -> None:
@@ -72,6 +73,11 @@ class Access:
         target = self._target
         for need in needs(operation, target.bucket, target.key, target.query, self._headers):
             await self.check(need)
+
+    @property
+    def was_conditional(self) -> bool:
+        """Whether the same request might be decided otherwise at another time, or from another place."""
+        return any(policy.is_conditional for policy in self._asked)
 
     async def may_know(self, operation: Operation) -> None:
         """That an object is not there is told only to those who may list the bucket. S3Error AccessDenied."""
@@ -199,6 +205,7 @@ class Access:
             context = {**context, **tag_context(tags)}
         own = (*self.caller.policies, *self.caller.limits)
         asked = [policy for _, policy in own] + ([of_bucket] if of_bucket else [])
+        self._asked += asked
         if need.key is not None and any(policy.asks_for_tags for policy in asked):
             context = {**context, **await self._existing_tags(need)}
         return context

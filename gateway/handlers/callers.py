@@ -28,7 +28,7 @@ from gateway.s3.sigv4 import (
     read_claim,
 )
 from gateway.s3.target import Target
-from objstore.model.identity import BUILT_IN, Principal, Session
+from objstore.model.identity import BUILT_IN, Identity, Principal, Session
 
 ROOT = Principal()
 _ALL_OF_ROOT = (("the root of the account", policies.parse(BUILT_IN["admin"])),)
@@ -81,6 +81,21 @@ def _root(secret: str) -> Caller:
     return Caller(ROOT, secret=secret)
 
 
+@lru_cache(maxsize=1024)
+def _user(found: Identity) -> Caller:
+    return Caller(Principal(found.user), _read(found.policies), secret=found.secret)
+
+
+def known_caller(access_key: str, root: Mapping[str, str], identities: IdentityStore | None) -> Caller | None:
+    """Who is behind a permanent key, if that is known without waiting: as a rule the very object that `secret_of` gave,
+    while nothing has changed."""
+    secret = root.get(access_key)
+    if secret is not None:
+        return _root(secret)
+    found = identities.peek(access_key) if identities is not None else None
+    return None if found is None else _user(found)
+
+
 async def secret_of(
     access_key: str, token: str | None, root: Mapping[str, str], identities: IdentityStore | None, now: float
 ) -> tuple[str | None, Caller]:
@@ -93,7 +108,7 @@ async def secret_of(
     found = await identities.find(access_key) if identities is not None else None
     if found is None:
         return None, NOBODY
-    return found.secret, Caller(Principal(found.user), _read(found.policies), secret=found.secret)
+    return found.secret, _user(found)
 
 
 async def _of_session(

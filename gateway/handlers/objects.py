@@ -84,6 +84,7 @@ async def get_object(call: Call) -> web.StreamResponse:
         raise S3Error("InvalidRequest", text)
     info = await call.access.look_up(call.bucket, call.key, call.version_id)
     sealing = sealing_of(call, info)
+    call.trace.may_be_kept = sealing is None and (call.request.method == "HEAD" or not info.blobs)
     headers = {"ETag": f'"{info.etag}"', "Last-Modified": answers.http_date(info.modified_ms)}
     if info.versioned:
         headers |= version_headers(info)

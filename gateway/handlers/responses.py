@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -45,7 +45,8 @@ class Whole(web.StreamResponse):
         super().__init__(status=status, headers=headers)
         self.length = len(body) if length is None else length
         self._told = length is not None
-        self._whole = body
+        self.body = body
+        self.keep: Callable[[web.BaseRequest, Whole], None] | None = None  # once it is sent, if the connection stays
         self._stays: bool | None = None  # the connection; None: as the request wants it
 
     @property
@@ -59,8 +60,8 @@ class Whole(web.StreamResponse):
         headers, status, version = self.headers, self.status, request.version
         is_head = request.method == "HEAD"
         if status in _WITHOUT_BODY or is_head:
-            self._whole = b""
-        elif self._whole:
+            self.body = b""
+        elif self.body:
             headers.setdefault("Content-Type", "application/octet-stream")
         if status not in _WITHOUT_BODY and (self._told or not is_head):
             headers["Content-Length"] = str(self.length)
@@ -73,7 +74,7 @@ class Whole(web.StreamResponse):
         return writer
 
     async def write_eof(self, data: bytes = b"") -> None:
-        await self._writer.write_eof(self._whole)
+        await self._writer.write_eof(self.body)
 
 
 def xml(body: bytes, headers: Mapping[str, str] | None = None) -> web.StreamResponse:
@@ -120,6 +121,8 @@ def resource(request: web.BaseRequest) -> str:
 
 def close_if_unread(request: web.BaseRequest, trace: Trace, response: web.StreamResponse) -> None:
     """A body that nobody will read must not be taken for the next request: read a short rest, else close."""
+    if request.method == "CONNECT":  # the parser ignores its length
+        response.force_close()
     if request.content.is_eof():
         return
     length = request.content_length

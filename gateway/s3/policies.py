@@ -84,6 +84,11 @@ class Policy:
         """Whether a decision needs the tags that the object has."""
         return any(statement.asks_for_tags for statement in self.statements)
 
+    @property
+    def is_conditional(self) -> bool:
+        """Whether a decision may depend on more than who does what to which resource."""
+        return any(one.conditions or any("${" in name for name in one.resources) for one in self.statements)
+
 
 class Decision(NamedTuple):
     """`denied` and `allowed`: the statement that says so, as a person would name it; "" if none does."""

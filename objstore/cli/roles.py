@@ -231,7 +231,7 @@ def policy_fault(document: bytes) -> str:
 
 @asynccontextmanager
 async def gateway(context: Context) -> AsyncIterator[str]:
-    from gateway.app import help_gateway, serve_gateway
+    from gateway.server import help_gateway, serve_gateway
     from gateway.settings import GatewaySettings
     from objstore.adapters.boards import IS_POSSIBLE, LocalBoards
     from objstore.adapters.handover import Line

@@ -91,10 +91,13 @@ class Buckets:
 
     async def info(self, name: str, *, fresh: bool = True) -> BucketInfo:
         """As `get`, for who is not of the engine."""
+        known = None if fresh else self.peek(name)
+        return known or bucket_info(name, await self.told(name, self.ask(name)))
+
+    def peek(self, name: str) -> BucketInfo | None:
+        """At most CACHE_S old, and the same object for as long as it is unchanged. None: it would have to be read."""
         known = self._cache.get(name)
-        if known is not None and not fresh and self._clock.monotonic() < known.until:
-            return known.info
-        return bucket_info(name, await self.told(name, self.ask(name)))
+        return known.info if known is not None and self._clock.monotonic() < known.until else None
 
     def ask(self, name: str) -> asyncio.Future[BucketState | None]:
         """For the bucket as it is at some moment from now on; one read for all who wait. See `told` and `leave`."""

@@ -24,6 +24,7 @@ from objstore.engine.reach import Reachability
 from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
 from objstore.engine.renaming import Renames
+from objstore.engine.watching import Watching
 from objstore.engine.writing import BlobWriter
 from objstore.model.records import RegisterKey
 from objstore.ports import Boards, Clock, Random
@@ -51,6 +52,7 @@ class Operations:
         self._objects = objects = Objects(metered, keys, self._buckets, writer, reader, clock, random)
         appends = Appends(keys, self._buckets, objects, writer)
         lists = Lists(registers, self._buckets)
+        watching = Watching(registers, self._buckets)
         uploads = Multipart(metered, self._buckets, objects, writer, clock, random)
 
         self.create_bucket = self._buckets.create
@@ -61,6 +63,8 @@ class Operations:
         self.put_object = guarded.put(objects.put) if usage is not None else objects.put
         self.append_object = guarded.append(appends.append) if usage is not None else appends.append
         self.head_object = objects.head
+        self.watch = watching.begin
+        self.is_unchanged = watching.is_unchanged
         self.amend_object = objects.amend
         self.read = objects.read
         self.delete_object = objects.delete

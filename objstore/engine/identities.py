@@ -61,6 +61,10 @@ class Identities:
         """None: there is no such key, or it or its user is disabled. At most CACHE_S old."""
         return await self._known.get(access_key) if _NAME.fullmatch(access_key) else None
 
+    def peek(self, access_key: str) -> Identity | None:
+        """As `find`; None also where that would have to wait."""
+        return self._known.peek(access_key)
+
     async def find_role(self, name: str) -> RoleIdentity | None:
         """None: there is no such role. At most CACHE_S old."""
         return await self._known_roles.get(name) if _NAME.fullmatch(name) else None

@@ -34,6 +34,11 @@ class Recent(Generic[V]):
             task.add_done_callback(lambda _: self._finding.pop(name, None))
         return await asyncio.shield(task)
 
+    def peek(self, name: str) -> V | None:
+        """As `get`; None where that would have to wait."""
+        known = self._known.get(name)
+        return known[1] if known is not None and self._clock.monotonic() < known[0] else None
+
     async def _ask(self, name: str) -> V:
         asked = self._clock.monotonic()  # before the reads: what changes while they run is seen in time
         found = await self._find(name)

@@ -8,9 +8,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from math import inf
+from urllib.parse import urlsplit
 
 import pytest
+from botocore.config import Config
 
 from objstore.testing.cluster import LocalCluster
 from tests.process.chaos import under_load
@@ -57,6 +61,24 @@ def test_any_two_nodes_killed_and_stopped_fail_no_request(cluster: LocalCluster)
         take_both_ways(faults, load, "n2", "n5")
     hold(load)
     nothing_failed(load)
+
+
+def test_a_url_that_is_fetched_all_the_time_shows_each_write_of_another_gateway(cluster: LocalCluster) -> None:
+    """INV-30, also when the nodes that vouched for the answer are dead, or in their next life."""
+    writer, name = cluster.s3_client(), {"Bucket": "hot", "Key": "k"}
+    signer = cluster.boto3_client(endpoint_url=cluster.endpoints[1], config=Config(signature_version="s3v4"))
+    url = urlsplit(signer.generate_presigned_url("get_object", Params=name))
+    writer.create_bucket("hot")
+    with closing(HTTPConnection(url.netloc, timeout=30)) as reader:
+        for two in (("n1", "n2"), ("n3", "n4"), ("n5", "n6")):
+            for act in (cluster.kill, cluster.start):
+                act(*two)
+                for number in range(10):
+                    writer.put("hot", "k", b"%d" % number)
+                    for _ in range(10):
+                        reader.request("GET", f"{url.path}?{url.query}")
+                        assert reader.getresponse().read() == b"%d" % number
+            cluster.wait_healthy()
 
 
 def test_a_gateway_that_died_is_missed_and_one_that_was_stopped_is_not(cluster: LocalCluster) -> None:

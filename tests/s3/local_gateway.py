@@ -13,8 +13,8 @@ from typing import Any
 
 import uvloop
 
-from gateway.app import RunningGateway, serve_gateway
 from gateway.port import Engine
+from gateway.server import RunningGateway, serve_gateway
 from gateway.settings import GatewaySettings
 from objstore.adapters.clock import SystemClock
 from objstore.adapters.randomness import SystemRandom

@@ -33,11 +33,12 @@ READ_CHUNK = 64 * limits.KIB
 
 
 class MemoryEngine(Operations):
-    def __init__(self, usage: UsageSource | None = None) -> None:
+    def __init__(self, usage: UsageSource | None = None, *, boards: bool = False) -> None:
+        """`boards`: registers can be read without waiting, as where nodes are on the same machine."""
         blobs = MemoryBlobs()
         self.stored = blobs.bytes  # as they lie there
         clock = SystemClock()
-        registers = cast(Registers, MemoryRegisters(clock))
+        registers = cast(Registers, MemoryRegisters(clock, boards=boards))
         super().__init__(registers, cast(BlobWriter, blobs), cast(BlobReader, blobs), clock, _Random(), usage)
 
     async def reach(self) -> Reach:
@@ -55,13 +56,14 @@ class _Random:
 class MemoryRegisters:
     """As `Registers`, of one process."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, *, boards: bool = False) -> None:
+        self.boards = boards
         self.values: dict[RegisterKey, Value] = {}
         self._clock = clock
         self._ballots = BallotClock(1)
 
-    def peek(self, key: RegisterKey) -> None:
-        """Every read has to wait."""
+    def peek(self, key: RegisterKey) -> Value | None:
+        return self.values.get(key) if self.boards else None
 
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         await asyncio.sleep(0)

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import pytest
 
 import gateway.sharing
-from gateway.app import RunningGateway, help_gateway
+from gateway.server import RunningGateway, help_gateway
 from gateway.sharing import LOST, left_of_request, surplus
 from objstore.adapters import handover
 from objstore.adapters.handover import Line
@@ -148,6 +148,10 @@ def test_who_loses_its_helper_serves_alone(pair: Pair) -> None:
         (b"PUT /a HTTP/1.1\r\nContent-Length: 5\r\n\r\nhelloGET", LOST),
         (b"PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", LOST),
         (b"PUT /a HTTP/1.1\r\nContent-Length: five\r\n\r\n", LOST),
+        (b"CONNECT a:1 HTTP/1.1\r\nContent-Length: 5\r\n\r\nhello", LOST),
+        (b"PRI * HTTP/2.0\r\n\r\n", LOST),
+        (b"GET /a HTTP/1.1\r\nUpgrade: websocket\r\n\r\n", LOST),
+        pytest.param(b"PUT /a HTTP/1.1\r\nContent-Length: %b\r\n\r\n" % (b"9" * 5000), LOST, id="endless length"),
         (b"GET /a HTTP/1.1\r\nHost: b\r\n", LOST),
         (b"GET /a HTTP/1.1\r\n\r\nGET /b HTTP/1.1\r\n\r\n", LOST),
     ],

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from gateway import app
+from gateway import server
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.wire import Wire
@@ -53,13 +53,13 @@ def test_nor_does_it_stay_where_the_gateway_was_busy_when_it_came(
     gateway: LocalGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its time is over before anything waits for a head."""
-    made = app._Connection.connection_made
+    made = server._Connection.connection_made
 
-    def made_late(self: app._Connection, transport: asyncio.BaseTransport) -> None:
+    def made_late(self: server._Connection, transport: asyncio.BaseTransport) -> None:
         made(self, transport)
         time.sleep(0.5)
 
-    monkeypatch.setattr(app._Connection, "connection_made", made_late)
+    monkeypatch.setattr(server._Connection, "connection_made", made_late)
     with connected(gateway) as connection:
         assert rest_of(connection) == b""
 

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gateway.app import make_server
+from gateway.server import make_server
 from tests.s3.conftest import Endpoint
 from tests.s3.local_gateway import settings
 from tests.s3.memory_engine import MemoryEngine

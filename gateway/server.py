@@ -1,0 +1,231 @@
+"""The gateway's HTTP server: listening, connections and their end, on aiohttp's low-level `web.Server`.
+
+Where a request begins, its connection may go to another process (`gateway.sharing`), or it may have a ready answer
+(`gateway.ready`). All others are parsed and go to `gateway.app`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from dataclasses import dataclass
+from typing import Any
+
+from aiohttp import web
+from aiohttp.http_exceptions import LineTooLong
+
+from gateway.app import Gateway
+from gateway.handlers.responses import Whole, failure, stamp
+from gateway.port import Engine
+from gateway.s3.answers import http_date
+from gateway.s3.errors import S3Error
+from gateway.settings import GatewaySettings
+from gateway.sharing import LOST, Line, Sharing, left_of_request
+from objstore.model.errors import ConfigError
+from objstore.model.traffic import Traffic
+
+LINE_BYTES_MAX = 16 * 1024  # request line: a key of 1024 bytes, percent-encoded, and a presigned query
+HEADER_BYTES_MAX = 16 * 1024  # one header
+HEADERS_MAX = 256
+READ_BUFFER_BYTES = 256 * 1024  # of one connection
+BACKLOG = 1024
+
+
+class _Connection(web.RequestHandler):
+    """What aiohttp refuses before there is a request (a bad request line, header or length) is an S3 error too.
+
+    `begin`: the first bytes of a request that another process has read."""
+
+    __slots__ = ("_answered", "_begin", "_gateway", "_has_begun", "_left", "_remote")
+
+    def __init__(self, gateway: Gateway, manager: web.Server, begin: bytes, **options: Any) -> None:
+        super().__init__(manager, **options)
+        self._gateway = gateway
+        self._begin = begin
+        self._left = 0  # bytes of the request that are still to come, or LOST
+        self._has_begun = False  # to wait for requests
+        self._answered = 0  # of the requests that were parsed; not one after which the connection ends
+        self._remote = ""
+
+    async def start(self) -> None:
+        self._has_begun = True
+        if self._keepalive_handle is None:  # a busy process came to this so late that the time to wait was over before
+            self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+            self._keepalive_handle = self._loop.call_at(self._next_keepalive_close_time, self._process_keepalive)
+        await super().start()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._remote = (transport.get_extra_info("peername") or ("",))[0]
+        if self._begin:
+            self._left = left_of_request(self._begin)
+            super().data_received(self._begin)
+
+    def data_received(self, data: bytes) -> None:
+        sharing, transport = self._gateway.sharing, self.transport
+        if data and transport is not None:
+            if self._left:
+                self._left = max(LOST, self._left - len(data)) if self._left > 0 else LOST
+            else:
+                if sharing is not None and self._is_waiting() and sharing.gives(transport, data):
+                    return
+                if self._answers_at_once(transport, data):
+                    return
+                self._left = left_of_request(data)
+        super().data_received(data)
+
+    def _answers_at_once(self, transport: asyncio.Transport, request: bytes) -> bool:
+        """Not before earlier ones are answered, nor to a client that does not read."""
+        if self._answered != self._request_count or self._paused or self._close:
+            return False
+        response = self._gateway.ready_answer(request, self._remote)
+        if response is None:
+            return False
+        transport.write(response)
+        self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+        return True
+
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        resp, is_gone = await super().finish_response(request, resp, start_time)
+        if resp.keep_alive and not is_gone:
+            self._answered += 1
+            if isinstance(resp, Whole) and resp.keep is not None:
+                resp.keep(request, resp)
+        return resp, is_gone
+
+    def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp always closes
+        """True: the client has closed its direction after a whole request, and still gets its answer (RFC 9112, 9.6).
+        TLS has no such half."""
+        if self.transport is None or self.transport.get_extra_info("ssl_object") is not None:
+            return False
+        if self._is_waiting() or not (self._has_begun or self._messages):
+            return False
+        bodies = [body for _, body in self._messages]
+        if self._current_request is not None:
+            bodies.append(self._current_request.content)
+        if not all(body.is_eof() for body in bodies):
+            return False
+        if len(self._messages) + self._request_in_progress <= 1:  # else requests that wait would get no answer
+            self.close()  # after this one
+        return True
+
+    def _is_waiting(self) -> bool:
+        """For a request: the last one is answered."""
+        return self._waiter is not None and not self._waiter.done() and not self._messages
+
+    def handle_error(
+        self,
+        request: web.BaseRequest,
+        status: int = 500,
+        exc: BaseException | None = None,
+        message: str | None = None,
+    ) -> web.StreamResponse:
+        if request.writer.output_size > 0:
+            raise ConnectionError("a response is already on its way")
+        if isinstance(exc, LineTooLong):  # its own message repeats the line
+            error = S3Error("RequestHeaderSectionTooLarge", extra={"MaxSizeAllowed": str(HEADER_BYTES_MAX)})
+        elif status == 400:
+            code = "InvalidArgument" if "content-length" in (message or "").lower() else "InvalidRequest"
+            text = "The HTTP request is malformed: " + (message or "").strip().partition("\n")[0]
+            error = S3Error(code, text)
+        else:
+            self.log_exception("unexpected error of a connection", exc_info=exc)
+            error = S3Error("InternalError")
+        trace = self._gateway.new_trace(request.remote or "")
+        response = failure(request, trace, error)
+        stamp(response, trace)
+        response.headers["Date"] = http_date(self._gateway.settings.clock.wall_ms())
+        response.force_close()
+        return response
+
+
+class _Server(web.Server):
+    def __init__(self, gateway: Gateway, **options: Any) -> None:
+        super().__init__(gateway.handle, **options)
+        self.gateway = gateway
+
+    def __call__(self, begin: bytes = b"") -> web.RequestHandler:
+        return _Connection(self.gateway, self, begin, loop=self._loop, **self._kwargs)
+
+
+def make_server(engine: Engine, settings: GatewaySettings) -> _Server:
+    """The protocol factory for `loop.create_server`. Call it inside a running loop."""
+    return _Server(
+        Gateway(engine, settings),
+        access_log=None,  # `gateway.access_log` says more
+        auto_decompress=False,  # an object may be gzip; its bytes are nobody's business here
+        keepalive_timeout=settings.keep_alive_s,
+        lingering_time=settings.linger_s,
+        max_line_size=LINE_BYTES_MAX,
+        max_field_size=HEADER_BYTES_MAX,
+        max_headers=HEADERS_MAX,
+        read_bufsize=READ_BUFFER_BYTES,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class RunningGateway:
+    address: str  # host:port, the real port when 0 was asked for
+    _server: _Server
+    _listener: asyncio.Server | None  # None: another process gives it its connections
+
+    @property
+    def traffic(self) -> Traffic:
+        return self._server.gateway.traffic
+
+    def share(self, line: Line, *, helps: bool = False) -> None:
+        """Give connections to the process at the other end, and take them back. See `Sharing`."""
+        gateway = self._server.gateway
+        if gateway.sharing is None:
+            gateway.sharing = Sharing(self._server, helps=helps)
+        gateway.sharing.add(line)
+
+    async def close(self, grace_s: float = 30.0, notice_s: float = 0.0) -> None:
+        """For `notice_s` all is served, but health/ready says 503 and each response is the last of its connection, so
+        that balancers go elsewhere. Then: no new connections, idle ones end; requests in flight get `grace_s` to end,
+        then their connections are cut."""
+        gateway = self._server.gateway
+        gateway.draining = True
+        if gateway.sharing is not None:
+            gateway.sharing.close()
+        await asyncio.sleep(notice_s)
+        if self._listener is not None:
+            self._listener.close()
+        for connection in self._server.connections:
+            if not gateway.is_busy(connection):
+                connection.force_close()
+        try:
+            async with asyncio.timeout(grace_s):
+                await gateway.wait_idle()
+        except TimeoutError:
+            logging.getLogger("gateway").warning("requests still in flight after %.0f s are cut off", grace_s)
+        await self._server.shutdown(1.0)
+        if self._listener is not None:
+            await self._listener.wait_closed()
+
+
+async def serve_gateway(
+    engine: Engine, settings: GatewaySettings, host: str, port: int, *, ssl_context: ssl.SSLContext | None = None
+) -> RunningGateway:
+    """Listen on host:port (0: any free one). ConfigError if that cannot be."""
+    server = make_server(engine, settings)
+    loop = asyncio.get_running_loop()
+    try:
+        listener = await loop.create_server(server, host, port, backlog=BACKLOG, ssl=ssl_context)
+    except OSError as error:
+        raise ConfigError(f"cannot listen on {_address(host, port)} ({error.strerror or error})") from error
+    return RunningGateway(_address(*listener.sockets[0].getsockname()[:2]), server, listener)
+
+
+def _address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def help_gateway(engine: Engine, settings: GatewaySettings, address: str, line: Line) -> RunningGateway:
+    """Serve connections of the gateway at `address`, whose process gives them away over `line`."""
+    running = RunningGateway(address, make_server(engine, settings), None)
+    running.share(line, helps=True)
+    return running

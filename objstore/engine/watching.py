@@ -1,0 +1,56 @@
+"""Whether an object is still what it was, told without waiting: for who keeps what he has made of it (INV-30).
+
+Bucket and register are compared by identity. What was changed and changed back is another object in memory, so "the
+same as before" also means "the same all the time between".
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from objstore.engine.buckets import Buckets
+from objstore.engine.keystate import state_of
+from objstore.engine.movestate import moves_of
+from objstore.engine.moving import object_key
+from objstore.engine.registers import Registers
+from objstore.engine.types import BucketInfo
+from objstore.model.bucketconfig import migration_of
+from objstore.model.records import RegisterKey
+from objstore.register.change import body_of
+
+
+class Watch(msgspec.Struct, frozen=True, gc=False):
+    """On all versions of one key, and on its bucket."""
+
+    bucket: BucketInfo
+    key: RegisterKey
+    state: bytes
+
+    @property
+    def weight(self) -> int:
+        """Bytes that it may be the last to hold."""
+        return len(self.state) + sum(map(len, self.bucket.config.values()))
+
+
+class Watching:
+    def __init__(self, registers: Registers, buckets: Buckets) -> None:
+        self._registers = registers
+        self._buckets = buckets
+
+    def begin(self, bucket_name: str, key: str) -> Watch | None:
+        """None: nodes would have to be asked, or the register alone does not say what is there."""
+        bucket = self._buckets.peek(bucket_name)
+        if bucket is None or migration_of(bucket.config):
+            return None
+        register = object_key(bucket.id, key.encode())
+        value = self._registers.peek(register)
+        if value is None or moves_of(state_of(body_of(value))).leaving is not None:
+            return None
+        return Watch(bucket, register, value.state)
+
+    def is_unchanged(self, watch: Watch) -> bool:
+        """True: a read that began now would find what all reads since `begin` have found. False: it may not."""
+        if self._buckets.peek(watch.bucket.name) is not watch.bucket:
+            return False
+        value = self._registers.peek(watch.key)
+        return value is not None and value.state is watch.state

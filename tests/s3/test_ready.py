@@ -1,0 +1,249 @@
+"""A ready answer is the one that the handler would make now (INV-30), and leaves where that one would."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import logging
+import socket
+from collections.abc import Callable, Iterator
+from typing import Any, BinaryIO, NamedTuple
+from urllib.parse import urlsplit
+
+import pytest
+
+from gateway import ready
+from gateway.app import Gateway
+from objstore.adapters.randomness import SystemRandom
+from objstore.engine.identities import Identities
+from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
+from tests.s3.memory_engine import MemoryEngine
+from tests.s3.test_repeats import MovedClock, World, signed
+
+X = {"Bucket": "mine", "Key": "x"}
+
+
+class Heard(NamedTuple):
+    status: int
+    headers: dict[str, str]  # but for id and date
+    body: bytes
+
+
+class Rig:
+    """One connection to a gateway whose registers need no waiting."""
+
+    def __init__(self, engine: MemoryEngine, gateway: LocalGateway, world: World, line: socket.socket) -> None:
+        self.engine, self.gateway, self.world, self.line = engine, gateway, world, line
+        line.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.file: BinaryIO = line.makefile("rb")
+        self.s3 = world.client()
+        self.handled = 0
+        self.ids: list[str] = []
+
+    def request(self, url: str = "", method: str = "GET", more: str = "") -> bytes:
+        place = urlsplit(url or self.s3.generate_presigned_url(f"{method.lower()}_object", Params=X))
+        return f"{method} {place.path}?{place.query} HTTP/1.1\r\nHost: {place.netloc}\r\n{more}\r\n".encode()
+
+    def hear(self, *, head: bool = False) -> Heard:
+        status = int(self.file.readline().split()[1])
+        headers = dict(http.client.parse_headers(self.file))  # type: ignore[arg-type]
+        self.ids.append(headers.pop("x-amz-request-id"))
+        del headers["Date"]
+        return Heard(status, headers, b"" if head else self.file.read(int(headers.get("Content-Length", 0))))
+
+    def ask(self, request: bytes) -> Heard:
+        self.line.sendall(request)
+        return self.hear(head=request.startswith(b"HEAD"))
+
+    def becomes_ready(self, request: bytes) -> bool:
+        first = self.ask(request)
+        assert first.status < 400, first
+        for _ in range(6):  # the bucket is read anew now and then
+            before = self.handled
+            assert self.ask(request) == first
+            if self.handled == before:
+                return True
+        return False
+
+    def let_gateway_read(self) -> None:
+        """All that was sent so far: it has answered another connection since."""
+        self.s3.list_buckets()
+
+
+@pytest.fixture
+def rig(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rig]:
+    engine, clock, keys = MemoryEngine(boards=True), MovedClock(), {ACCESS_KEY: SECRET_KEY}
+    identities = Identities(engine.registers, clock, SystemRandom(), b"the secret of a cluster")
+    handle = Gateway.handle
+
+    def counted(*arguments: Any) -> Any:
+        made.handled += 1
+        return handle(*arguments)
+
+    monkeypatch.setattr(Gateway, "handle", counted)
+    chosen = settings(identities=identities, clock=clock, keys=keys, **getattr(request, "param", {}))
+    with local_gateway(engine, chosen) as gateway, socket.create_connection((gateway.host, gateway.port), 30) as line:
+        made = Rig(engine, gateway, World(gateway.url, clock, keys, identities), line)
+        with made.file:
+            made.s3.create_bucket(Bucket="mine")
+            made.s3.put_object(**X, Body=b"one", Metadata={"of": "mine"})
+            yield made
+
+
+def set_policy(s3: Any, effect: str, **more: object) -> None:
+    statement = {"Effect": effect, "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::mine/*"}
+    s3.put_bucket_policy(Bucket="mine", Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement | more]}))
+
+
+def test_it_is_what_the_handler_made_with_an_id_of_its_own_and_is_logged_and_counted(
+    rig: Rig, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "gateway.access")
+    for method in ("GET", "HEAD"):
+        for more in ("", "Range: bytes=1-\r\n", "If-None-Match: *\r\n"):
+            assert rig.becomes_ready(rig.request(method=method, more=more))
+            handled, was_ready = map(vars, caplog.records[-2:])
+            for field in ("msg", "remote", "access_key", "method", "path", "operation", "status", "bytes_out"):
+                assert handled[field] == was_ready[field]
+            assert was_ready["request_id"] == rig.ids[-1]
+    counts = rig.gateway.running.traffic.requests
+    assert len(set(rig.ids)) == len(rig.ids) == sum((*counts["GetObject"].values(), *counts["HeadObject"].values()))
+
+
+RULES = {"Rules": [{"ID": "old", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}]}
+CHANGES: dict[str, Callable[[Rig], object]] = {
+    "written": lambda rig: rig.s3.put_object(**X, Body=b"two"),
+    "deleted": lambda rig: rig.s3.delete_object(**X),
+    "tagged": lambda rig: rig.s3.put_object_tagging(**X, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}),
+    "denied": lambda rig: set_policy(rig.s3, "Deny"),
+    "lifecycle": lambda rig: rig.s3.put_bucket_lifecycle_configuration(Bucket="mine", LifecycleConfiguration=RULES),
+    "expired": lambda rig: setattr(rig.world.clock, "ahead_s", 3601),
+    "another secret": lambda rig: rig.world.keys.update({ACCESS_KEY: "another"}),
+    "no key": lambda rig: rig.world.keys.clear(),
+    "stopping": lambda rig: setattr(rig.gateway.running._server.gateway, "draining", True),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_change_shows_at_once(rig: Rig, change: str) -> None:
+    request = rig.request()
+    before = rig.ask(request)
+    assert rig.becomes_ready(request)
+    CHANGES[change](rig)
+    assert rig.ask(request) != before
+
+
+def test_an_answer_that_was_overtaken_while_it_was_made_is_not_sent_again(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request, head = rig.request(), rig.engine.head_object
+
+    async def overtaken(*name: Any) -> Any:
+        info = await head(*name)
+        await rig.engine.delete_object(*name)
+        return info
+
+    rig.ask(request)
+    monkeypatch.setattr(rig.engine, "head_object", overtaken)
+    assert [rig.ask(request).status for _ in range(2)] == [200, 404]
+
+
+@pytest.mark.parametrize("is_read_anew", [False, True])
+def test_a_user_who_loses_a_right_loses_it_here(rig: Rig, is_read_anew: bool) -> None:
+    elsewhere = Identities(rig.engine.registers, rig.world.clock, SystemRandom(), b"the secret of a cluster")
+    asyncio.run(elsewhere.create_user("eve"))
+    asyncio.run(elsewhere.attach("eve", "readonly"))
+    key, secret = asyncio.run(elsewhere.create_key("eve"))
+    request = rig.request(signed(rig.world.client(key.id, secret)))
+    assert rig.becomes_ready(request)
+    asyncio.run(elsewhere.detach("eve", "readonly"))
+    rig.world.clock.ahead_s = 3
+    if is_read_anew:
+        asyncio.run(rig.world.identities.find(key.id))
+    assert rig.ask(request).status == 403
+
+
+def test_what_is_public_is_ready_unless_that_depends_on_circumstances(rig: Rig) -> None:
+    request = rig.request(f"{rig.world.url}/mine/x")
+    set_policy(rig.s3, "Allow")
+    assert rig.becomes_ready(request)
+    set_policy(rig.s3, "Allow", Condition={"IpAddress": {"aws:SourceIp": "127.0.0.1/32"}})
+    assert not rig.becomes_ready(request)
+    set_policy(rig.s3, "Allow", Resource="arn:aws:s3:::mine/${aws:SourceIp}")
+    rig.s3.put_object(Bucket="mine", Key="127.0.0.1", Body=b"yours")
+    assert not rig.becomes_ready(rig.request(f"{rig.world.url}/mine/127.0.0.1"))
+
+
+def test_what_is_encrypted_or_lies_in_fragments_or_comes_with_a_body_is_handled(rig: Rig) -> None:
+    assert not rig.becomes_ready(rig.request(more="Content-Length: 2\r\n") + b"ab")
+    assert not rig.gateway.running._server.gateway._ready._answers, "its head alone would be taken for all of it"
+    rig.s3.put_object(**X, Body=b"one", ServerSideEncryption="AES256")
+    assert not rig.becomes_ready(rig.request())
+    rig.s3.put_object(**X, Body=bytes(40_000))
+    assert not rig.becomes_ready(rig.request())
+    assert rig.becomes_ready(rig.request(method="HEAD"))
+
+
+@pytest.mark.parametrize("rig", [{"proxies": ["127.0.0.1"]}], indirect=True)
+def test_what_a_proxy_brings_is_handled_so_that_the_log_names_its_client(rig: Rig) -> None:
+    assert not rig.becomes_ready(rig.request(more="X-Forwarded-For: 10.0.0.7\r\n"))
+
+
+def test_the_same_bytes_inside_another_request_are_none(rig: Rig) -> None:
+    request = rig.request()
+    assert rig.becomes_ready(request)
+    rig.line.sendall(b"GET /mine/x HTTP/1.1\r\nX-Goes-On: ")
+    rig.let_gateway_read()
+    assert rig.ask(request).status == 403
+
+
+def test_nor_are_they_in_the_body_of_a_connect(rig: Rig) -> None:
+    request = rig.request()
+    assert rig.becomes_ready(request)
+    refused = rig.ask(b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%b" % (len(request), request))
+    assert (refused.status, rig.file.read()) == (400, b"")
+
+
+def test_it_does_not_overtake_an_earlier_request(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    request, delete, gate = rig.request(), rig.engine.delete_object, asyncio.Event()
+
+    async def slow(*name: Any, **more: Any) -> Any:
+        await gate.wait()
+        return await delete(*name, **more)
+
+    monkeypatch.setattr(rig.engine, "delete_object", slow)
+    assert rig.becomes_ready(request)
+    for one in (rig.request(method="DELETE"), request):
+        rig.line.sendall(one)
+        rig.let_gateway_read()
+    rig.gateway.loop.call_soon_threadsafe(gate.set)
+    assert [rig.hear().status for _ in range(2)] == [204, 404]
+
+
+def test_answers_do_not_pile_up_for_a_client_that_does_not_read(rig: Rig) -> None:
+    rig.s3.put_object(**X, Body=bytes(32_000))
+    request = rig.request()
+    assert rig.becomes_ready(request)
+
+    async def flood() -> int:
+        connection = rig.gateway.running._server.connections[0]
+        for _ in range(1000):
+            connection.data_received(request)
+        assert connection.transport is not None
+        return connection.transport.get_write_buffer_size()
+
+    assert 0 < asyncio.run_coroutine_threadsafe(flood(), rig.gateway.loop).result() < 200_000
+
+
+def test_only_what_comes_again_takes_room_and_no_more_than_there_is(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ready, "BYTES_MAX", 10_000)
+    kept = rig.gateway.running._server.gateway._ready._answers
+    requests = [rig.request(more=f"X-Number: {number}\r\n") for number in range(40)]
+    for request in requests:
+        rig.ask(request)
+    assert not kept
+    for request in requests:
+        rig.ask(request)
+    rig.let_gateway_read()
+    assert 0 < sum(answer.weight for answer in kept.values()) <= 10_000
