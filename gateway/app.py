@@ -27,7 +27,7 @@ from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empt
 from gateway.handlers.sts import answer as answer_sts
 from gateway.port import Engine
 from gateway.proxies import Proxies
-from gateway.ready import ReadyAnswers
+from gateway.ready import Grounds, ReadyAnswers
 from gateway.s3 import sts
 from gateway.s3.answers import http_date
 from gateway.s3.cors import ORIGIN
@@ -205,8 +205,12 @@ class Gateway:
             await access.may_know(operation)
             raise
         if grounds is not None and trace.may_be_kept and isinstance(response, Whole) and not access.was_conditional:
-            response.keep = partial(self._ready.keep, grounds=grounds)
+            response.keep = partial(self._keep, grounds)
         return response
+
+    def _keep(self, grounds: Grounds, request: web.BaseRequest, response: Whole) -> None:
+        if self._ready.keep(request, response, grounds):
+            self._repeats.forget(request)  # room for others, which get a ready answer only by way of it
 
     def _failed(self, request: web.BaseRequest, trace: Trace, error: Exception) -> web.StreamResponse:
         """An error document, or a broken connection when a response is already on its way."""

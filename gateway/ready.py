@@ -99,16 +99,18 @@ class ReadyAnswers:
         watch = self._engine.watch(asked.target.bucket, asked.target.key)
         return None if watch is None else Grounds(asked.operation.value, asked.auth, caller, watch)
 
-    def keep(self, request: web.BaseRequest, response: Whole, grounds: Grounds) -> None:
-        """A response that was sent, on a connection that stays."""
+    def keep(self, request: web.BaseRequest, response: Whole, grounds: Grounds) -> bool:
+        """A response that was sent, on a connection that stays. False: it is not kept, or there is one already, which
+        this request could not be given (it came by a proxy, or in pieces)."""
         name = _spelled(request)
+        if name in self._answers:
+            return False
         lines = [f"{header}: {value}\r\n" for header, value in response.headers.items() if header not in _OF_EACH]
         head = f"HTTP/1.1 {response.status} {response.reason}\r\n{''.join(lines)}"
         if len(name) > REQUEST_BYTES_MAX or not head.isascii():
-            return
+            return False
         body, path = response.body, resource(request)
         weight = len(name) + len(head) + len(body) + 2 * len(path) + grounds.watch.weight + _OBJECTS_BYTES
-        self._drop(name)
         self._answers[name] = Answer(
             grounds, head, body, weight, request.method, path, response.status, response.length
         )
@@ -116,11 +118,10 @@ class ReadyAnswers:
         self._is_full = self._bytes + weight > BYTES_MAX
         while self._bytes > BYTES_MAX:
             self._drop(next(iter(self._answers)))
+        return True
 
     def _drop(self, name: bytes) -> None:
-        answer = self._answers.pop(name, None)
-        if answer is not None:
-            self._bytes -= answer.weight
+        self._bytes -= self._answers.pop(name).weight
 
 
 def _spelled(request: web.BaseRequest) -> bytes:

@@ -73,6 +73,9 @@ class Repeats:
             self._known.popitem(last=False)
         self._known[_name(request)] = _Known(reading, caller.secret)
 
+    def forget(self, request: web.BaseRequest) -> None:
+        self._known.pop(_name(request), None)
+
 
 def may_repeat(reading: Reading, caller: Caller) -> bool:
     """Whether it is a URL, public or signed with a permanent key, that is all there is to the request."""

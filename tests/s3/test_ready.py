@@ -15,6 +15,7 @@ import pytest
 
 from gateway import ready
 from gateway.app import Gateway
+from gateway.handlers import repeats
 from objstore.adapters.randomness import SystemRandom
 from objstore.engine.identities import Identities
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
@@ -234,6 +235,11 @@ def test_answers_do_not_pile_up_for_a_client_that_does_not_read(rig: Rig) -> Non
         return connection.transport.get_write_buffer_size()
 
     assert 0 < asyncio.run_coroutine_threadsafe(flood(), rig.gateway.loop).result() < 200_000
+
+
+def test_more_are_ready_than_can_wait_to_come_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(repeats, "REQUESTS_MAX", 1)
+    assert all(rig.becomes_ready(rig.request(more=f"X-Number: {number}\r\n")) for number in range(20))
 
 
 def test_only_what_comes_again_takes_room_and_no_more_than_there_is(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
