@@ -27,7 +27,7 @@ from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empt
 from gateway.handlers.sts import answer as answer_sts
 from gateway.port import Engine
 from gateway.proxies import Proxies
-from gateway.ready import Grounds, ReadyAnswers
+from gateway.ready import ReadyAnswers
 from gateway.s3 import sts
 from gateway.s3.answers import http_date
 from gateway.s3.cors import ORIGIN
@@ -56,7 +56,7 @@ class Gateway:
         self.traffic = Traffic()
         self._signing_keys = SigningKeys()
         self._repeats = Repeats()
-        self._ready = ReadyAnswers(engine, settings)
+        self._ready = ReadyAnswers(engine, settings, self._signing_keys)
         self._proxies = Proxies(settings.proxies)
         self._request_numbers = count(int.from_bytes(settings.random.bytes(8)))
         self._busy: set[web.RequestHandler] = set()  # connections with a request in flight; one each
@@ -137,7 +137,7 @@ class Gateway:
         if len(self._busy) <= settings.requests_max:
             known = await self._repeats.find(request, settings.keys, settings.identities, now_ms / 1000)
             if known is not None:
-                return await self._answer(request, trace, *known, now_ms, recurs=True)
+                return await self._answer(request, trace, *known, now_ms)
         headers = collect_headers(request.raw_headers)
         if "expect" in headers:
             trace.awaits_continue = request.version >= (1, 1) and request.headers["Expect"].lower() == "100-continue"
@@ -171,7 +171,7 @@ class Gateway:
         reading = Reading(target, all_headers, auth, operation)
         if not signed:
             with self._stranger():
-                return await self._answer(request, trace, reading, caller, now_ms, recurs=True)
+                return await self._answer(request, trace, reading, caller, now_ms)
         self._repeats.keep(request, reading, caller)
         return await self._answer(request, trace, reading, caller, now_ms)
 
@@ -188,14 +188,13 @@ class Gateway:
             self._strangers -= 1
 
     async def _answer(
-        self, request: web.BaseRequest, trace: Trace, asked: Reading, caller: Caller, now_ms: int, recurs: bool = False
+        self, request: web.BaseRequest, trace: Trace, asked: Reading, caller: Caller, now_ms: int
     ) -> web.StreamResponse:
-        """`recurs`: it has come before, or is public. To keep the answer to any other would cost a tenth, in vain."""
         target, headers, auth, operation = asked.target, asked.headers, asked.auth, asked.operation
         trace.mark.principal = auth.access_key
         trace.operation = operation.value
         check_expected_owner(headers)
-        grounds = self._ready.grounds(request, asked, caller) if recurs else None
+        grounds = self._ready.grounds(request, asked, caller)
         access = Access(self.engine, request, target, headers, auth, caller, now_ms)
         await access.check_operation(operation)
         call = Call(self.engine, self.settings, request, trace, target, headers, auth, operation, access)
@@ -205,12 +204,8 @@ class Gateway:
             await access.may_know(operation)
             raise
         if grounds is not None and trace.may_be_kept and isinstance(response, Whole) and not access.was_conditional:
-            response.keep = partial(self._keep, grounds)
+            response.keep = partial(self._ready.keep, grounds)
         return response
-
-    def _keep(self, grounds: Grounds, request: web.BaseRequest, response: Whole) -> None:
-        if self._ready.keep(request, response, grounds):
-            self._repeats.forget(request)  # room for others, which get a ready answer only by way of it
 
     def _failed(self, request: web.BaseRequest, trace: Trace, error: Exception) -> web.StreamResponse:
         """An error document, or a broken connection when a response is already on its way."""

@@ -1,20 +1,23 @@
-"""Ready answers: a GET or HEAD that comes again, byte for byte, is answered without parser, task or handler.
+"""Ready answers: a GET or HEAD that comes again is answered without parser, task or handler.
 
-That is what presigned and public URLs do. Kept is only what one register tells: headers, and small objects.
+Presigned and public URLs come again byte for byte. So do requests of SDKs, but for date, signature and the id of the
+call; their signature is verified each time. Kept is only what one register tells: headers, and small objects.
 
 INV-30: a ready answer is the one that the handler would make now. An answer follows from the request, from who is
 behind its key, from bucket and object, and from circumstances. The first is the name under which it is kept; the next
 are its `Grounds`, which are taken before it is made and looked at each time before it is sent. Of circumstances only
-the end of a signature may count: what a policy with conditions has allowed is not kept, nor what is encrypted.
+whether the signature is valid may count: what a policy with conditions has allowed is not kept, nor what is encrypted.
 """
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 from aiohttp import HttpVersion11, web
+from xxhash import xxh3_64_intdigest
 
 from gateway.handlers.callers import NOBODY, Caller, known_caller
 from gateway.handlers.repeats import BYTES_MAX as REQUEST_BYTES_MAX
@@ -22,18 +25,28 @@ from gateway.handlers.repeats import Reading, may_repeat
 from gateway.handlers.responses import Whole, resource
 from gateway.port import Engine
 from gateway.s3.answers import http_date
+from gateway.s3.canonical import ALGORITHM
 from gateway.s3.errors import S3Error
 from gateway.s3.operations import Operation
-from gateway.s3.sigv4 import Auth, check_time
+from gateway.s3.sigv4 import Auth, SigningKeys, check_claim, check_time, read_claim
+from gateway.s3.target import Target, collect_headers
 from gateway.settings import GatewaySettings
 from objstore.engine.watching import Watch
 from objstore.model.limits import MIB
 from objstore.model.turnover import Turnover
 
 BYTES_MAX: Final = 64 * MIB
+SEEN_MAX: Final = 1 << 16  # requests of which it is known that they came; some 70 bytes each
+_WANTED_MAX: Final = 1024
 _OBJECTS_BYTES: Final = 1200  # what Python needs for an answer besides the bytes in it
+_PIECE_BYTES: Final = 200  # ... and for a parameter, or a piece of a name
 _OPERATIONS: Final = (Operation.GET_OBJECT, Operation.HEAD_OBJECT)
 _OF_EACH: Final = ("x-amz-request-id", "Date")
+_FRESH: Final = re.compile(
+    rb"(\r\n(?:(?i:x-amz-date|amz-sdk-invocation-id): |[Aa]uthorization: [^\r]*Signature=))[0-9A-Za-z-]+"
+)
+
+_Name: TypeAlias = bytes | tuple[bytes, ...]  # a request; of one that is signed in its headers, all but what is _FRESH
 
 
 class Grounds(msgspec.Struct, frozen=True, gc=False):
@@ -41,6 +54,7 @@ class Grounds(msgspec.Struct, frozen=True, gc=False):
     auth: Auth
     caller: Caller
     watch: Watch
+    signed_anew: Target | None  # what each request signs in its headers; None: it is a URL
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
@@ -60,35 +74,77 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
 class ReadyAnswers:
     """Of one process."""
 
-    def __init__(self, engine: Engine, settings: GatewaySettings) -> None:
+    def __init__(self, engine: Engine, settings: GatewaySettings, keys: SigningKeys) -> None:
         self._engine = engine
         self._settings = settings
-        self._answers: OrderedDict[bytes, Answer] = OrderedDict()  # the oldest first
+        self._keys = keys
+        self._seen: set[int] = set()  # hashes of names
+        self._wanted: set[str] = set()  # paths of requests that came again, on their way to a handler
+        self._answers: OrderedDict[_Name, Answer] = OrderedDict()  # the oldest first
         self._bytes = 0
         self._is_full = False
         self._turnover = Turnover()
 
     def find(self, request: bytes, now_ms: int) -> Answer | None:
         """`request`: all that has come since the last one ended."""
-        answer = self._answers.get(request) if len(request) <= REQUEST_BYTES_MAX else None
-        if answer is None or self._hold(answer.grounds, now_ms):
+        if len(request) > REQUEST_BYTES_MAX or not request.startswith((b"GET ", b"HEAD ")):
+            return None
+        name = request if request in self._answers else _name(request)
+        answer = self._answers.get(name)
+        if answer is None:
+            self._missed(request, name)
+            return None
+        if self._hold(answer.grounds) and self._is_valid(request, answer, now_ms / 1000):
             return answer
-        self._drop(request)
+        self._drop(name)
+        self._want(request)
         return None
 
-    def _hold(self, grounds: Grounds, now_ms: int) -> bool:
+    def _missed(self, request: bytes, name: _Name) -> None:
+        """To keep the answer to what comes only once would cost a tenth, in vain."""
+        digest = xxh3_64_intdigest(name if isinstance(name, bytes) else b"".join(name))
+        if digest in self._seen:
+            self._want(request)
+            return
+        if len(self._seen) >= SEEN_MAX:
+            self._seen.clear()
+        self._seen.add(digest)
+
+    def _want(self, request: bytes) -> None:
+        if len(self._wanted) >= _WANTED_MAX:  # those that were refused are left here
+            self._wanted.clear()
+        self._wanted.add(request.split(b" ", 2)[1].decode(errors="surrogateescape"))
+
+    def _hold(self, grounds: Grounds) -> bool:
         if grounds.caller is not NOBODY:
-            try:
-                check_time(grounds.auth, now_ms / 1000)
-            except S3Error:
-                return False
             caller = known_caller(grounds.auth.access_key, self._settings.keys, self._settings.identities)
             if caller is not grounds.caller:
                 return False
         return self._engine.is_unchanged(grounds.watch)
 
+    def _is_valid(self, request: bytes, answer: Answer, now: float) -> bool:
+        """Its signature. If not, the handler says why."""
+        grounds = answer.grounds
+        try:
+            if (target := grounds.signed_anew) is not None:
+                headers = collect_headers([line.partition(b": ")[::2] for line in request.split(b"\r\n")[1:-2]])
+                claim = read_claim(target, headers, now)
+                auth = check_claim(answer.method, target, headers, claim, grounds.caller.secret, self._keys)
+                return auth.access_key == grounds.auth.access_key
+            if grounds.caller is not NOBODY:
+                check_time(grounds.auth, now)
+        except S3Error:
+            return False
+        return True
+
     def grounds(self, request: web.BaseRequest, asked: Reading, caller: Caller) -> Grounds | None:
         """Before the request is authorised. None: its answer is not to be kept."""
+        if request.raw_path not in self._wanted:
+            return None
+        self._wanted.remove(request.raw_path)
+        is_url = caller is NOBODY or asked.auth.expires_s is not None
+        if not (is_url or asked.headers.get("authorization", "").startswith(ALGORITHM)):
+            return None
         if asked.operation not in _OPERATIONS or not may_repeat(asked, caller):
             return None
         if self._is_full and not self._turnover.admits():
@@ -97,20 +153,24 @@ class ReadyAnswers:
             return None
         assert asked.target.bucket is not None and asked.target.key is not None
         watch = self._engine.watch(asked.target.bucket, asked.target.key)
-        return None if watch is None else Grounds(asked.operation.value, asked.auth, caller, watch)
+        if watch is None:
+            return None
+        return Grounds(asked.operation.value, asked.auth, caller, watch, None if is_url else asked.target)
 
-    def keep(self, request: web.BaseRequest, response: Whole, grounds: Grounds) -> bool:
-        """A response that was sent, on a connection that stays. False: it is not kept, or there is one already, which
-        this request could not be given (it came by a proxy, or in pieces)."""
-        name = _spelled(request)
-        if name in self._answers:
-            return False
+    def keep(self, grounds: Grounds, request: web.BaseRequest, response: Whole) -> None:
+        """A response that was sent, on a connection that stays. A name has gaps only if what fills them is verified."""
+        spelled = _spelled(request)
+        name = _name(spelled)
+        if name in self._answers or isinstance(name, bytes) != (grounds.signed_anew is None):
+            return
         lines = [f"{header}: {value}\r\n" for header, value in response.headers.items() if header not in _OF_EACH]
         head = f"HTTP/1.1 {response.status} {response.reason}\r\n{''.join(lines)}"
-        if len(name) > REQUEST_BYTES_MAX or not head.isascii():
-            return False
+        if len(spelled) > REQUEST_BYTES_MAX or not head.isascii():
+            return
         body, path = response.body, resource(request)
-        weight = len(name) + len(head) + len(body) + 2 * len(path) + grounds.watch.weight + _OBJECTS_BYTES
+        weight = len(spelled) + len(head) + len(body) + 2 * len(path) + grounds.watch.weight + _OBJECTS_BYTES
+        if grounds.signed_anew is not None:
+            weight += 4 * len(request.raw_path) + _PIECE_BYTES * (len(grounds.signed_anew.query.pairs) + len(name))
         self._answers[name] = Answer(
             grounds, head, body, weight, request.method, path, response.status, response.length
         )
@@ -118,10 +178,13 @@ class ReadyAnswers:
         self._is_full = self._bytes + weight > BYTES_MAX
         while self._bytes > BYTES_MAX:
             self._drop(next(iter(self._answers)))
-        return True
 
-    def _drop(self, name: bytes) -> None:
+    def _drop(self, name: _Name) -> None:
         self._bytes -= self._answers.pop(name).weight
+
+
+def _name(request: bytes) -> _Name:
+    return tuple(_FRESH.split(request)) if b"uthorization: AWS4" in request else request
 
 
 def _spelled(request: web.BaseRequest) -> bytes:

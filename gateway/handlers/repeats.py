@@ -63,7 +63,7 @@ class Repeats:
 
     def keep(self, request: web.BaseRequest, reading: Reading, caller: Caller) -> None:
         """If it is a URL that was signed with a permanent key."""
-        if request.method not in _METHODS or not may_repeat(reading, caller):
+        if request.method not in _METHODS or reading.auth.expires_s is None or not may_repeat(reading, caller):
             return
         if len(request.raw_path) + sum(len(name) + len(value) for name, value in request.raw_headers) > BYTES_MAX:
             return
@@ -73,14 +73,10 @@ class Repeats:
             self._known.popitem(last=False)
         self._known[_name(request)] = _Known(reading, caller.secret)
 
-    def forget(self, request: web.BaseRequest) -> None:
-        self._known.pop(_name(request), None)
-
 
 def may_repeat(reading: Reading, caller: Caller) -> bool:
-    """Whether it is a URL, public or signed with a permanent key, that is all there is to the request."""
-    is_url = caller.principal is None or reading.auth.expires_s is not None
-    return is_url and caller.session is None and _APART.isdisjoint(reading.headers)
+    """Whether anything may be kept of it: it is of no session, and holds no secret."""
+    return caller.session is None and _APART.isdisjoint(reading.headers)
 
 
 def _name(request: web.BaseRequest) -> tuple[object, ...]:

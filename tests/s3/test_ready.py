@@ -6,7 +6,9 @@ import asyncio
 import http.client
 import json
 import logging
+import re
 import socket
+import uuid
 from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, NamedTuple
 from urllib.parse import urlsplit
@@ -15,12 +17,12 @@ import pytest
 
 from gateway import ready
 from gateway.app import Gateway
-from gateway.handlers import repeats
 from objstore.adapters.randomness import SystemRandom
 from objstore.engine.identities import Identities
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.test_repeats import MovedClock, World, signed
+from tests.s3.wire import Wire
 
 X = {"Bucket": "mine", "Key": "x"}
 
@@ -45,6 +47,12 @@ class Rig:
     def request(self, url: str = "", method: str = "GET", more: str = "") -> bytes:
         place = urlsplit(url or self.s3.generate_presigned_url(f"{method.lower()}_object", Params=X))
         return f"{method} {place.path}?{place.query} HTTP/1.1\r\nHost: {place.netloc}\r\n{more}\r\n".encode()
+
+    def of_sdk(self, *, ahead_s: int = 0, secret: str = SECRET_KEY, **headers: str) -> bytes:
+        """A GET that is signed in its headers."""
+        with Wire(self.gateway.host, self.gateway.port, ACCESS_KEY, secret) as wire:
+            wire.ahead_s = ahead_s
+            return wire.head("GET", "/mine/x", {"amz-sdk-invocation-id": str(uuid.uuid4()), **headers})[0]
 
     def hear(self, *, head: bool = False) -> Heard:
         status = int(self.file.readline().split()[1])
@@ -127,12 +135,47 @@ CHANGES: dict[str, Callable[[Rig], object]] = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_change_shows_at_once(rig: Rig, change: str) -> None:
-    request = rig.request()
+@pytest.mark.parametrize("make", [Rig.request, Rig.of_sdk])
+def test_a_change_shows_at_once(rig: Rig, change: str, make: Callable[[Rig], bytes]) -> None:
+    request = make(rig)
     before = rig.ask(request)
     assert rig.becomes_ready(request)
     CHANGES[change](rig)
     assert rig.ask(request) != before
+
+
+def test_what_an_sdk_signs_anew_each_time_is_ready(rig: Rig) -> None:
+    def by_boto3(_: int) -> Any:
+        return rig.s3.get_object(**X)["Body"].read()
+
+    for fetch in (by_boto3, lambda second: rig.ask(rig.of_sdk(ahead_s=second)).body):
+        before = rig.handled
+        assert {fetch(second) for second in range(20)} == {b"one"}
+        assert rig.handled - before < 15
+    assert rig.ask(rig.of_sdk(range="bytes=1-")).body == b"ne"
+
+
+FORGED: dict[str, Callable[[Rig], bytes]] = {
+    "another secret": lambda rig: rig.of_sdk(secret="another"),
+    "too old": lambda rig: rig.of_sdk(ahead_s=-1000),
+    "too young": lambda rig: rig.of_sdk(ahead_s=1000),
+    "made younger": lambda rig: re.sub(
+        rb"\d{8}T\d{6}Z", re.findall(rb"\d{8}T\d{6}Z", rig.of_sdk())[0], rig.of_sdk(ahead_s=-300)
+    ),
+    "no date": lambda rig: re.sub(rb"T\d{6}Z", b"T999999Z", rig.of_sdk()),
+    "another id": lambda rig: rig.of_sdk().replace(b"invocation-id: ", b"invocation-id: 0"),
+    "cut short": lambda rig: rig.of_sdk()[:-5] + b"\r\n\r\n",
+}
+
+
+@pytest.mark.parametrize("forged", FORGED)
+def test_each_signature_is_verified(rig: Rig, forged: str) -> None:
+    assert rig.becomes_ready(rig.of_sdk())
+    assert rig.ask(FORGED[forged](rig)).status in (400, 403)
+
+
+def test_a_url_that_only_looks_signed_in_its_headers_is_handled(rig: Rig) -> None:
+    assert not rig.becomes_ready(rig.request(more="X-Authorization: AWS4\r\n"))
 
 
 def test_an_answer_that_was_overtaken_while_it_was_made_is_not_sent_again(
@@ -237,9 +280,13 @@ def test_answers_do_not_pile_up_for_a_client_that_does_not_read(rig: Rig) -> Non
     assert 0 < asyncio.run_coroutine_threadsafe(flood(), rig.gateway.loop).result() < 200_000
 
 
-def test_more_are_ready_than_can_wait_to_come_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(repeats, "REQUESTS_MAX", 1)
-    assert all(rig.becomes_ready(rig.request(more=f"X-Number: {number}\r\n")) for number in range(20))
+def test_what_is_noted_of_requests_without_an_answer_is_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ready, "SEEN_MAX", 5)
+    monkeypatch.setattr(ready, "_WANTED_MAX", 5)
+    for number in range(40):
+        assert rig.ask(rig.request(f"{rig.world.url}/mine/{number // 2}?X-Amz-Signature=0")).status == 400
+    answers = rig.gateway.running._server.gateway._ready
+    assert 0 < len(answers._seen) <= 5 and 0 < len(answers._wanted) <= 5
 
 
 def test_only_what_comes_again_takes_room_and_no_more_than_there_is(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ import hmac
 import socket
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from types import TracebackType
 from urllib.parse import urlsplit
 
@@ -61,6 +61,7 @@ class Wire:
         self.host, self.access_key, self._secret = f"{host}:{port}", access_key, secret_key
         self._socket = socket.create_connection((host, port), timeout=20)
         self._buffer = b""
+        self.ahead_s = 0  # of the clock by which it signs
 
     @classmethod
     def to(cls, url: str, access_key: str, secret_key: str) -> Wire:
@@ -92,7 +93,7 @@ class Wire:
         self, method: str, path: str, headers: dict[str, str], payload_hash: str = EMPTY_SHA256
     ) -> tuple[bytes, Signature]:
         """A signed request head. `path` is sent as it is; every header given is signed."""
-        date = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
+        date = (datetime.now(UTC) + timedelta(seconds=self.ahead_s)).strftime("%Y%m%dT%H%M%SZ")
         signed = {"host": self.host, "x-amz-content-sha256": payload_hash, "x-amz-date": date}
         signed.update((name.lower(), value) for name, value in headers.items())
         names = ";".join(sorted(signed))
