@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 
 from gateway.handlers.call import Call, Trace
 from gateway.s3.errors import S3Error
@@ -56,17 +56,18 @@ async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySett
     Every wait takes from `patience`, every byte gives a little back. What the engine takes to write does not count.
     """
     content = request.content
+    read = _first_buffer if request.content_length else type(content).readany  # HTTP chunks may be tiny
     now = settings.clock.monotonic
     patience = settings.body_idle_s
     _tell_to_continue(request, trace)
     while True:
         try:
             if content.total_bytes > trace.bytes_in or content.is_eof():
-                data = await content.readany()  # does not wait: a timer would be wasted
+                data = await read(content)  # does not wait: a timer would be wasted
             else:
                 began = now()
                 async with asyncio.timeout(patience):
-                    data = await content.readany()
+                    data = await read(content)
                 patience = min(patience - (now() - began) + len(data) / _BYTES_PER_S_MIN, settings.body_idle_s)
         except TimeoutError:
             raise S3Error("RequestTimeout") from None
@@ -78,6 +79,12 @@ async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySett
         yield data
         if content.at_eof():
             return
+
+
+async def _first_buffer(content: StreamReader) -> bytes:
+    """Of a body without HTTP chunks; empty at its end. `readany` would copy all that wait into one."""
+    data, _ = await content.readchunk()
+    return data
 
 
 def _tell_to_continue(request: web.BaseRequest, trace: Trace) -> None:
