@@ -7,7 +7,9 @@ Where a request begins, its connection may go to another process (`gateway.shari
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import socket
 import ssl
 from dataclasses import dataclass
 from typing import Any
@@ -30,6 +32,7 @@ HEADER_BYTES_MAX = 16 * 1024  # one header
 HEADERS_MAX = 256
 READ_BUFFER_BYTES = 256 * 1024  # of one connection
 BACKLOG = 1024
+_LOOPBACK = ("127.0.0.1", "::1")
 
 
 class _Connection(web.RequestHandler):
@@ -58,6 +61,8 @@ class _Connection(web.RequestHandler):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self._remote = (transport.get_extra_info("peername") or ("",))[0]
+        if self._remote in _LOOPBACK:
+            _send_unpaced(transport)
         if self._begin:
             self._left = left_of_request(self._begin)
             super().data_received(self._begin)
@@ -140,6 +145,13 @@ class _Connection(web.RequestHandler):
         response.headers["Date"] = http_date(self._gateway.settings.clock.wall_ms())
         response.force_close()
         return response
+
+
+def _send_unpaced(transport: asyncio.BaseTransport) -> None:
+    """Where BBR is the default, its timers take a quarter of the CPU of a download, with no link to spare."""
+    if hasattr(socket, "TCP_CONGESTION"):
+        with contextlib.suppress(OSError):
+            transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
 
 
 class _Server(web.Server):

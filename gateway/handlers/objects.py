@@ -11,10 +11,11 @@ from gateway.handlers.acls import acl_for_write
 from gateway.handlers.append import append_object
 from gateway.handlers.bodies import read_document, upload
 from gateway.handlers.call import Call
+from gateway.handlers.downloads import stream
 from gateway.handlers.encryption import sealing_for_write, sealing_of, shown
 from gateway.handlers.lifecycle import expiration_headers
 from gateway.handlers.locks import lock_for_write
-from gateway.handlers.responses import Whole, as_s3_error, empty, stream, xml
+from gateway.handlers.responses import Whole, as_s3_error, empty, xml
 from gateway.s3 import actions, answers, locks, tags
 from gateway.s3.append import OFFSET_HEADER
 from gateway.s3.attributes import part_headers

@@ -1,4 +1,4 @@
-"""Responses: XML documents, empty ones, streamed bodies, and answers that take long.
+"""Responses: XML documents, empty ones, and answers that take long. Bodies of objects are in `downloads`.
 
 Once the first byte of a streamed response has left, a failure can only be shown by breaking the connection
 (or, for long answers, by an Error document in a 200, as AWS does). `Trace.stream` says that this point is past.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -20,14 +20,10 @@ from gateway.handlers.call import Call, Trace
 from gateway.s3.errors import S3Error, from_model, render_error
 from gateway.s3.xml import DECLARATION
 from objstore.model.errors import ObjstoreError
-from objstore.ports import Buffer
 
 _log = logging.getLogger("gateway")
 
 XML_TYPE = "application/xml"
-SEND_BYTES = 256 << 10  # per write and per `send_idle_s`; a cell, so that a chunk of the engine is rarely cut
-AHEAD_BYTES = 1 << 20  # that wait for the client, so that several pieces leave in one system call
-WHOLE_BYTES_MAX = 64 << 10  # of a body that is handed over at once: what a connection buffers anyway
 _SHOWN = "%/:!$&'()*+,;=@~"
 _PLAIN_PATH = re.compile(r"[A-Za-z0-9_.~%/-]*")
 _WITHOUT_BODY = (204, 304)
@@ -141,74 +137,6 @@ def as_s3_error(error: Exception, trace: Trace) -> S3Error:
         return mapped
     _log.error("unexpected %s", type(error).__name__, exc_info=error, extra={"request_id": trace.request_id})
     return S3Error("InternalError")
-
-
-async def stream(
-    call: Call, status: int, headers: Mapping[str, str], body: AsyncIterator[Buffer], length: int
-) -> web.StreamResponse:
-    """Send `length` bytes as fast as the client takes them. The first are fetched before the headers leave,
-    so that an object that cannot be read at all is a clean error. A short body leaves together with its headers."""
-    try:
-        chunk: Buffer | None = await anext(body, None)
-        if chunk is not None and len(chunk) == length <= WHOLE_BYTES_MAX:
-            return Whole(status, headers, bytes(chunk))
-        response = web.StreamResponse(status=status, headers=headers)
-        response.content_length = length
-        await begin(call, response)
-        left = length
-        transport = call.request.transport
-        if transport is not None:
-            transport.set_write_buffer_limits(high=AHEAD_BYTES)
-        async with asyncio.timeout(None) as limit:
-            progress = _Progress(limit, call.settings.send_idle_s)
-            while chunk is not None:
-                left -= len(chunk)
-                if not left and transport is not None:
-                    transport.set_write_buffer_limits()  # what is left over waits with nobody looking: let it be little
-                for piece in _pieces(chunk):
-                    progress.made()
-                    await response.write(piece)
-                chunk = await anext(body, None)
-        if left:
-            raise RuntimeError(f"the engine returned {length - left} bytes of an object's {length}")
-        await response.write_eof()
-        return response
-    finally:
-        await close_iterator(body)
-
-
-class _Progress:
-    """Moves the limit of a response that goes on, so that it ends when the client takes nearly nothing for `idle_s`.
-
-    Not with each piece: a timer set anew costs as much as all else there is to do for a piece."""
-
-    def __init__(self, limit: asyncio.Timeout, idle_s: float) -> None:
-        self._limit = limit
-        self._idle_s = idle_s
-        self._now = asyncio.get_running_loop().time
-        self._next = 0.0
-
-    def made(self) -> None:
-        now = self._now()
-        if now >= self._next:
-            slack = self._idle_s / 8
-            self._next = now + slack
-            self._limit.reschedule(now + self._idle_s + slack)
-
-
-def _pieces(chunk: Buffer) -> Iterator[Buffer]:
-    if len(chunk) <= SEND_BYTES:
-        yield chunk
-        return
-    view = memoryview(chunk)
-    for start in range(0, len(view), SEND_BYTES):
-        yield view[start : start + SEND_BYTES]
-
-
-async def close_iterator(body: AsyncIterator[Buffer]) -> None:
-    """Let an abandoned generator release what it holds now, not when it is collected."""
-    if isinstance(body, AsyncGenerator):
-        await body.aclose()
 
 
 class Document(NamedTuple):

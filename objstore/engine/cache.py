@@ -1,7 +1,7 @@
 """Bytes of objects that were read lately, in memory (`gateway.cache`), so that what many ask for needs no nodes.
 
 Blobs never change, and the register of an object says at each read which blobs it has: what is kept here is never out
-of date. It was verified when it came (INV-10).
+of date. It was verified when it came (INV-10). What is large is kept so that it leaves without a copy (`frozen`).
 
 Bytes are kept when they are read a second time within `KEEP_S`, as taking new memory for those that are read once costs
 more than reading them. And only what nobody has read for so long gives way: where more is read again and again than
@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from objstore.engine.frozen import freeze
 from objstore.model.ids import BlobId
 from objstore.ports import Buffer
 
@@ -61,7 +62,7 @@ class BlobCache:
             self._held[batch] = _Held((), _ENTRY_BYTES, now)
             self.bytes += _ENTRY_BYTES
         elif not held.buffers:
-            held.buffers = buffers
+            held.buffers = freeze(buffers)
             held.size += size
             self.bytes += size
 

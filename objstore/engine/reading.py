@@ -31,6 +31,8 @@ LOOKS_MAX = 7  # times everybody is asked where the shards of a segment are, bef
 LOOK_AGAIN_S = 0.2  # pause before the second look, twice that before the third: 4.2 s in all
 INLINE_DECODE_BYTES_MAX = 64 * limits.KIB  # below this a thread costs more than the decoding
 
+_Coming = asyncio.Future[Sequence[Buffer]]
+
 
 class BlobReader:
     """Reads ranges of blobs. One per process; holder hints live only as long as one read."""
@@ -46,7 +48,7 @@ class BlobReader:
     async def read(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> AsyncIterator[Buffer]:
         """Bytes [offset, offset+length) of the concatenated blobs. Raises QuorumLost when fewer than k shards
         of a segment can be read."""
-        coming: list[asyncio.Task[Sequence[Buffer]]] = []  # the batch that is sent now, and the one after it
+        coming: list[_Coming] = []  # the batch that is sent now, and the one after it
         try:
             for batch in self._batches(blobs, offset, length):
                 coming.append(batch)
@@ -54,17 +56,19 @@ class BlobReader:
                     for buffer in await coming[0]:
                         yield buffer
                     del coming[0]
+                    if batch.done():
+                        await asyncio.sleep(0)  # else nobody gets a turn beside a client that takes all at once
             for batch in coming:
                 for buffer in await batch:
                     yield buffer
+            coming.clear()
         finally:
-            for batch in coming:
-                batch.cancel()
-            await asyncio.gather(*coming, return_exceptions=True)
+            if coming:
+                for batch in coming:
+                    batch.cancel()
+                await asyncio.gather(*coming, return_exceptions=True)
 
-    def _batches(
-        self, blobs: tuple[BlobRef, ...], offset: int, length: int
-    ) -> Iterator[asyncio.Task[Sequence[Buffer]]]:
+    def _batches(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> Iterator[_Coming]:
         """Each begins to be read when it is asked for. Whole stripes where the range allows."""
         loop = asyncio.get_running_loop()
         for piece in segment_ranges(blobs, offset, length):
@@ -78,7 +82,9 @@ class BlobReader:
                 held = self._cache.find(name, loop.time())
                 self.sources["nodes" if held is None else "cache"] += size
                 if held is not None:
-                    yield loop.create_task(_recalled(held, skipped, size))
+                    recalled: _Coming = loop.create_future()
+                    recalled.set_result(list(cut(held, skipped, size)))
+                    yield recalled
                 else:
                     source = source or SegmentSource(self, self._peers, piece.blob, piece.segment)
                     is_whole = size == min(batch_bytes, source.shape.length - number * batch_bytes)
@@ -118,11 +124,6 @@ class BlobReader:
         for task in tuple(self._reports):
             task.cancel()
         await asyncio.gather(*self._reports, return_exceptions=True)
-
-
-async def _recalled(held: Sequence[Buffer], offset: int, length: int) -> Sequence[Buffer]:
-    """In a task, as others get their turn then between two batches for a client that takes them at once."""
-    return list(cut(held, offset, length))
 
 
 def _batch_bytes(blob: BlobRef) -> int:

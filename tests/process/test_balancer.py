@@ -17,7 +17,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from gateway.handlers.responses import WHOLE_BYTES_MAX
+from gateway.handlers.downloads import WHOLE_BYTES_MAX
 from objstore.deploy.haproxy import BODY_BYTES_MAX
 from objstore.testing.cluster import LocalCluster
 from objstore.testing.s3client import S3Client
@@ -178,6 +178,7 @@ def assert_nothing_failed(load: Load) -> None:
     assert not {"503", "cut", "no answer", "unexcused"} & set(load.counts), load.summary()
 
 
+@pytest.mark.long
 def test_one_of_each_role_is_restarted_and_no_request_fails(balanced: Balanced) -> None:
     cluster, client, _ = balanced
     assert_nothing_failed(restart_in_turn(cluster, client, "some", ["n1", "c1", "g1"]))

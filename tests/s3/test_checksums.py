@@ -6,8 +6,6 @@ import base64
 import hashlib
 import io
 import os
-import ssl
-import subprocess
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +15,7 @@ import pytest
 
 from tests.s3.conftest import Endpoint, make_client
 from tests.s3.errors import error_code
-from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, local_gateway
+from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, local_gateway, self_signed
 from tests.s3.memory_engine import MemoryEngine
 
 DATA = os.urandom(300_000)
@@ -39,17 +37,7 @@ class Unseekable(io.RawIOBase):
 
 @pytest.fixture(scope="module")
 def tls_endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Endpoint, Path]]:
-    folder = tmp_path_factory.mktemp("tls")
-    key, certificate = folder / "key.pem", folder / "certificate.pem"
-    command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
-    command += ["-keyout", str(key), "-out", str(certificate), "-days", "2", "-subj", "/CN=localhost"]
-    command += ["-addext", "subjectAltName=IP:127.0.0.1"]
-    try:
-        subprocess.run(command, check=True, capture_output=True)
-    except FileNotFoundError:
-        pytest.skip("openssl is not installed")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(certificate, key)
+    context, certificate = self_signed(tmp_path_factory.mktemp("tls"))
     with local_gateway(MemoryEngine(), ssl_context=context) as gateway:
         yield Endpoint(gateway.url.replace("http:", "https:"), ACCESS_KEY, SECRET_KEY), certificate
 

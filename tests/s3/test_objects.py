@@ -19,7 +19,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
-from gateway.handlers import responses
+from gateway.handlers import downloads
 from gateway.handlers.call import Call
 from objstore.ports import Buffer
 from tests.s3.conftest import Endpoint, make_client
@@ -328,17 +328,17 @@ def test_a_client_that_signs_in_the_old_way(s3_endpoint: Endpoint, bucket: str) 
 
 
 @pytest.mark.parametrize(
-    ("size", "apart"), [(1, 0), (responses.WHOLE_BYTES_MAX, 0), (responses.WHOLE_BYTES_MAX + 1, 1)]
+    ("size", "apart"), [(1, 0), (downloads.WHOLE_BYTES_MAX, 0), (downloads.WHOLE_BYTES_MAX + 1, 1)]
 )
 def test_a_short_body_leaves_together_with_its_headers(monkeypatch: pytest.MonkeyPatch, size: int, apart: int) -> None:
     begun = []
-    begin = responses.begin
+    begin = downloads.begin
 
     async def spy(call: Call, response: StreamResponse) -> None:
         begun.append(response)
         await begin(call, response)
 
-    monkeypatch.setattr(responses, "begin", spy)
+    monkeypatch.setattr(downloads, "begin", spy)
     with local_gateway(MemoryEngine()) as gateway:
         client = make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))
         client.create_bucket(Bucket="bkt")

@@ -134,16 +134,6 @@ def test_a_body_that_stops_coming_times_out() -> None:
         assert wire.is_closed()
 
 
-def test_a_client_that_takes_nothing_is_dropped() -> None:
-    with serving(MemoryEngine(), send_idle_s=0.2) as (gateway, wire):
-        wire.request("PUT", "/bucket/k", bytes(32 << 20))
-        with connect(gateway) as stuck:
-            stuck.send(stuck.head("GET", "/bucket/k", {})[0])
-            stuck.wait_for(b"\r\n\r\n")
-            assert gateway.close(10.0).result(5) is None  # the request ended, long before the grace did
-            assert not stuck.answer().complete
-
-
 def test_beyond_the_bound_a_request_is_told_to_slow_down() -> None:
     with serving(MemoryEngine(), requests_max=1) as (gateway, wire):
         begin_put(wire, 2)

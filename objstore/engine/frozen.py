@@ -1,0 +1,63 @@
+"""Bytes that a socket takes without a copy: a sealed file in memory (memfd of Linux), mapped for all other readers.
+
+A socket goes on referring to the pages after `send` has returned, until its client has them. So they must never be
+written again, or used for something else: each is a file of its own, sealed, and the kernel frees a page only when the
+last socket has let go of it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import mmap
+import os
+import resource
+import weakref
+from collections.abc import Sequence
+from typing import Final
+
+from objstore.model.limits import KIB
+from objstore.ports import Buffer
+
+BYTES_MIN: Final = 512 * KIB  # less is not worth two descriptors
+
+
+class Frozen(mmap.mmap):
+    descriptor: int
+
+    def send(self, socket: int, offset: int) -> int:
+        """From `offset` on, to a socket that does not block; how many bytes it took. 0 also if it is broken: whoever
+        writes to it next is told why."""
+        try:
+            return os.sendfile(socket, self.descriptor, offset, len(self) - offset)
+        except OSError:
+            return 0
+
+
+def freeze(buffers: Sequence[Buffer]) -> Sequence[Buffer]:
+    """The same bytes: as one view of a `Frozen`, or as they are where that is not worth it or cannot be."""
+    length = sum(map(len, buffers))
+    if length < BYTES_MIN or not hasattr(os, "memfd_create"):
+        return buffers
+    with contextlib.suppress(OSError), contextlib.ExitStack() as closing:
+        descriptor = os.memfd_create("objstore-cache", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        closing.callback(os.close, descriptor)
+        if _is_to_spare(descriptor) and os.writev(descriptor, buffers) == length:
+            fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SHRINK)
+            frozen = Frozen(descriptor, length, mmap.MAP_PRIVATE, mmap.PROT_READ)
+            frozen.descriptor = descriptor
+            weakref.finalize(frozen, closing.pop_all().close)
+            return [memoryview(frozen)]
+    return buffers
+
+
+def _is_to_spare(descriptor: int) -> bool:
+    """The lowest free number is given out. Three quarters stay for connections, and most of the 65,530 mappings that
+    Linux allows for the heap."""
+    return descriptor < min(resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4, 1 << 15)
+
+
+def frozen_of(buffer: Buffer) -> Frozen | None:
+    """That of which it is the whole."""
+    whole = buffer.obj if isinstance(buffer, memoryview) else None
+    return whole if isinstance(whole, Frozen) and len(whole) == len(buffer) else None

@@ -1,0 +1,84 @@
+"""Bodies arrive whole and in order, whether they go through the transport or past it; and nobody waits for ever."""
+
+from __future__ import annotations
+
+import random
+import socket
+from collections.abc import AsyncIterator
+from itertools import cycle
+from pathlib import Path
+from typing import Any
+
+import boto3
+import pytest
+
+from objstore.engine.frozen import Frozen, freeze
+from objstore.model.limits import MIB
+from objstore.ports import Buffer
+from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway, self_signed
+from tests.s3.memory_engine import MemoryEngine
+from tests.s3.test_service import connect, serving
+
+DATA = random.Random(1).randbytes(12 * MIB + 7)  # more than sockets hold
+FROZEN, PLAIN = [(4 * MIB, True)], [(3 * MIB, False)]
+MIXED = [(5, False), (MIB + 1, True), (2 * MIB + 3, False), (MIB, True), (MIB, True)]
+
+
+def engine_of(pieces: list[tuple[int, bool]]) -> MemoryEngine:
+    """Each read gives DATA, in pieces of these lengths again and again, frozen or not."""
+
+    async def read(*_: Any, **__: Any) -> AsyncIterator[Buffer]:
+        rest, shapes = memoryview(DATA), cycle(pieces)
+        while rest:
+            length, is_frozen = next(shapes)
+            piece, rest = rest[:length], rest[length:]
+            yield freeze([piece])[0] if is_frozen else piece
+
+    engine = MemoryEngine()
+    engine.read = read
+    return engine
+
+
+@pytest.mark.parametrize("pieces", [FROZEN, MIXED])
+def test_through_a_socket_that_is_full_all_the_time(pieces: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    send, taken = Frozen.send, list[int]()
+
+    def counted(*arguments: Any) -> int:
+        taken.append(send(*arguments))
+        return taken[-1]
+
+    monkeypatch.setattr(Frozen, "send", counted)
+    with serving(engine_of(pieces)) as (gateway, wire):
+        transport = gateway.running._server.connections[0].transport
+        assert transport is not None
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 128 << 10)
+        wire.request("PUT", "/bucket/k", DATA)
+        wire.send(2 * wire.head("GET", "/bucket/k", {})[0])
+        assert [wire.answer().body == DATA for _ in range(2)] == [True, True]
+    assert 0 in taken and sum(taken) > MIB
+
+
+def test_nothing_goes_past_tls(tmp_path: Path) -> None:
+    context, certificate = self_signed(tmp_path)
+    with local_gateway(engine_of(MIXED), ssl_context=context) as gateway:
+        url = gateway.url.replace("http:", "https:")
+        session = boto3.Session(ACCESS_KEY, SECRET_KEY, region_name=REGION)
+        s3 = session.client("s3", endpoint_url=url, verify=str(certificate))
+        s3.create_bucket(Bucket="bucket")
+        s3.put_object(Bucket="bucket", Key="k", Body=DATA)
+        assert s3.get_object(Bucket="bucket", Key="k")["Body"].read() == DATA
+        s3.close()
+
+
+@pytest.mark.parametrize("pieces", [FROZEN, PLAIN])
+@pytest.mark.parametrize("leaves", [False, True])
+def test_it_ends_for_a_client_that_takes_nothing(pieces: Any, leaves: bool) -> None:
+    with serving(engine_of(pieces), send_idle_s=60 if leaves else 0.2) as (gateway, wire), connect(gateway) as stuck:
+        wire.request("PUT", "/bucket/k", DATA)
+        stuck.send(stuck.head("GET", "/bucket/k", {})[0])
+        stuck.wait_for(DATA[:20])
+        if leaves:
+            stuck.close()
+        gateway.close(30.0).result(20)
+        assert dict(gateway.running.traffic.requests["GetObject"]) == {499: 1}
+        assert leaves or not stuck.answer().complete
