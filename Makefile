@@ -1,5 +1,5 @@
 # make demo    one minute: a cluster, killed nodes, repair, every byte compared. Leaves nothing behind.
-# make test    formatting, lint, types, all tests.
+# make test    formatting, lint, types, all tests but the long ones.
 # make clients the libraries of S3 clients that tests run, into build/clients; make test does it.
 # make prove   the long search for what tests miss (fifty minutes): simulated clusters, register schedules,
 #              planted bugs that must be found, chaos on real processes. Each failure prints how to replay it.
@@ -37,7 +37,8 @@ prove: clients
 	$(BIN)/python -m tests.sim --start 20 --seeds 2180 --jobs 2 --minutes 17
 	$(BIN)/python -m tests.sim --start 100000 --seeds 200 --jobs 2 --minutes 3  # with boards
 	$(BIN)/python -m tests.sim --canaries --jobs 2
-	OBJSTORE_LONG=1 $(BIN)/pytest -m long
+	OBJSTORE_LONG=1 $(BIN)/pytest -n 2 --dist worksteal -m "long and not process"
+	OBJSTORE_LONG=1 $(BIN)/pytest -m "long and process"
 	$(BIN)/python -m tests.process.chaos --seconds 60 --seed 1 --seeds 2
 
 $(VENV)/.installed: pyproject.toml

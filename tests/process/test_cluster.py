@@ -69,6 +69,7 @@ def test_200_objects_survive_the_kill_of_two_nodes_under_load_and_are_whole_agai
     s3.close()
 
 
+@pytest.mark.long
 def test_a_killed_node_is_rebuilt_on_the_others(cluster: LocalCluster) -> None:
     client = cluster.s3_client()
     client.create_bucket("bkt")

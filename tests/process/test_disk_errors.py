@@ -116,6 +116,7 @@ def test_a_node_stops_at_the_first_error_of_its_disk_and_nobody_notices(
     read_everything_without(cluster, *random.Random(kind).sample(others, 2))
 
 
+@pytest.mark.long
 def test_shards_that_cannot_be_read_are_replaced_by_others_and_made_again(cluster: LocalCluster, switch: Path) -> None:
     client, small = cluster.s3_client(), [f"small{number}" for number in range(40)]  # so many that n6 has to serve one
     for key in small:

@@ -75,6 +75,7 @@ def fill_disk(cluster: LocalCluster, share: float) -> Path:
     return foreign
 
 
+@pytest.mark.long
 def test_a_full_node_is_avoided_and_its_shards_come_home_when_it_has_room(cluster: LocalCluster) -> None:
     client = cluster.s3_client()
     client.create_bucket("full")

@@ -81,7 +81,7 @@ def test_the_indexes_of_two_stopped_nodes_rot(cluster: LocalCluster, flips: int)
     client.put("rot", "k0", OBJECTS["k0"])
     heal(cluster)
     unmet = [name for name in two if len(aside(name)) == before[name]]
-    assert not unmet or flips < 60
+    assert not unmet or flips < 600, "few may all miss what is in use"
     if unmet:  # whoever meets damage ends, perhaps only when others are away; so no such is left behind
         restart_with_rot(unmet, 600)
         heal(cluster)

@@ -90,6 +90,7 @@ def test_a_gateway_without_a_minority_of_the_nodes_fails_no_request(cluster: Net
     nothing_failed(load)
 
 
+@pytest.mark.long
 def test_a_gateway_without_a_majority_says_503_in_time_and_the_other_goes_on(cluster: NetCluster) -> None:
     jobs: list[Future[str]] = []
     with under_load(cluster, "majority", "g2") as load:

@@ -84,6 +84,7 @@ def check(cluster: LocalCluster, kept: dict[str, bytes]) -> None:
         assert client.get("scrub", key) == data, key
 
 
+@pytest.mark.long
 def test_each_kind_of_damage_is_found_told_and_made_anew(tmp_path: Path) -> None:
     with LocalCluster(6, "4+2", folder=tmp_path / "c") as cluster:
         kept = fill(cluster)

@@ -53,6 +53,7 @@ def fill(cluster: LocalCluster, count: int) -> Any:
     return s3
 
 
+@pytest.mark.long
 def test_a_node_is_added_and_another_drained_and_removed(tmp_path: Path) -> None:
     with LocalCluster(nodes=4, ec="2+1", folder=tmp_path / "c") as cluster:
         s3 = fill(cluster, 24)
@@ -75,6 +76,7 @@ def test_a_node_is_added_and_another_drained_and_removed(tmp_path: Path) -> None
         read_all(s3, 24)
 
 
+@pytest.mark.long
 def test_what_is_unsafe_is_refused_with_its_reason(tmp_path: Path) -> None:
     with LocalCluster(nodes=4, ec="2+1", folder=tmp_path / "c", out_after=60.0) as cluster:
         fill(cluster, 8)

@@ -88,6 +88,7 @@ def test_a_day_with_the_command_line(objstore: Objstore, tmp_path: Path) -> None
     assert wrong.returncode == 2 and "contradicts" in wrong.stderr
 
 
+@pytest.mark.long
 def test_a_node_killed_by_its_pid_stays_dead_until_it_is_started(objstore: Objstore, tmp_path: Path) -> None:
     assert objstore(*UP_FEW).returncode == 0
     wait_healthy(objstore)
@@ -120,6 +121,7 @@ def test_after_kill_9_of_all_processes_up_starts_the_same_cluster(objstore: Objs
     wait_healthy(objstore)
 
 
+@pytest.mark.long
 def test_a_gateway_that_died_is_not_missed_once_up_was_asked_for_fewer(objstore: Objstore, tmp_path: Path) -> None:
     assert objstore(*UP_FEW, "--gateways", "2").returncode == 0
     os.kill(state_of(tmp_path).pid, signal.SIGKILL)  # all others follow
@@ -165,6 +167,7 @@ def test_mistakes_are_said_before_harm_is_done(objstore: Objstore, tmp_path: Pat
     assert [member.pid for member in state_of(tmp_path).members] == before
 
 
+@pytest.mark.long
 def test_a_coordinator_whose_folder_was_removed_stops_and_comes_back_as_that_of_its_cluster(
     objstore: Objstore, tmp_path: Path
 ) -> None:

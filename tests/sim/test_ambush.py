@@ -11,6 +11,7 @@ SLOW = {"slow_put": 1, "blackout": 2, "rebuilt": 2, "rot": 2}  # seconds per see
 
 
 @pytest.mark.parametrize("name", sorted(AMBUSHES))
+@pytest.mark.long
 def test_ambush(name: str) -> None:
     for seed in range(SLOW.get(name, SEEDS)):
         assert not AMBUSHES[name](seed), f"seed {seed} of {name}"

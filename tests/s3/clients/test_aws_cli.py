@@ -51,6 +51,7 @@ def test_presign(aws: Callable[..., str], client: Client, s3: Any, bucket: str) 
         assert answer.read() == b"a body"
 
 
+@pytest.mark.long
 def test_assume_role(aws: Callable[..., str], client: Client, s3: Any, bucket: str) -> None:
     """By hand, and as a profile does it by itself."""
     role = make_role(client, f"role-{bucket}")

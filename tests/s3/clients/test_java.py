@@ -28,6 +28,7 @@ def test_objects(java: Job) -> None:
     java("objects")
 
 
+@pytest.mark.long
 def test_transfer_manager(java: Job) -> None:
     java("transfer")
 

@@ -7,9 +7,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.s3.clients.programs import Client, contents, finished, make_tree, program
 
 
+@pytest.mark.long
 def test_backup_while_a_node_dies_restore_and_prune(
     client: Client, tmp_path: Path, kill_a_node_during: Callable[..., None]
 ) -> None:

@@ -53,6 +53,7 @@ def opened(folder: Path) -> tuple[LocalDisk, dict[bytes, bytes]]:
     return disk, rows
 
 
+@pytest.mark.long
 def test_what_rots_is_noticed_or_is_of_no_matter(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL + 1)
     rows = written(tmp_path / "good")

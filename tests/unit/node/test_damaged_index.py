@@ -79,6 +79,7 @@ async def answers(node: NodeService) -> list[object]:
     return found
 
 
+@pytest.mark.long
 def test_every_byte_of_every_row_of_a_node_may_rot() -> None:
     async def main() -> None:
         rig = Rig()

@@ -36,5 +36,6 @@ def test_a_planted_bug_is_found(bug: str) -> None:
 
 
 @pytest.mark.parametrize("bug", NEEDLES)
+@pytest.mark.long
 def test_a_planted_bug_is_found_by_sharper_schedules(bug: str) -> None:
     assert explore(range(40_000), bug, sharp=True) is not None

@@ -28,5 +28,6 @@ def test_nothing_comes_back_and_nothing_is_applied_twice() -> None:
         "a majority is looked at",
     ],
 )
+@pytest.mark.long
 def test_planted_bug_is_found(bug: str) -> None:
     assert explore(range(40_000), bug) is not None

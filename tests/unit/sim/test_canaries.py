@@ -37,6 +37,7 @@ def test_a_canary_names_a_search_that_exists(canary: Canary) -> None:
         assert canary.lane in ("sim", "explorer")
 
 
+@pytest.mark.long
 def test_each_search_finds_a_canary() -> None:
     found = list(hunt.hunt_all([*QUICK.values()], calm=False))
     assert not [hunt.row(finding) for finding in found if not finding.said]
