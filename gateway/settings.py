@@ -30,7 +30,7 @@ class GatewaySettings:
     default_checksum: str | None = "crc64nvme"  # computed and stored when a client names none, as AWS does
     deletes_at_once: int = 32  # of one DeleteObjects request
     body_idle_s: float = 60.0  # without a byte of a request body: RequestTimeout
-    send_idle_s: float = 60.0  # for the client to take 256 KiB of a response body, else the connection is dropped
+    send_idle_s: float = 60.0  # for the client to take a MiB or so of a response body, else the connection is dropped
     keep_alive_s: float = 75.0  # an idle connection
     linger_s: float = 5.0  # how long the rest of a refused request body is read and thrown away
     patience_s: float = 10.0  # a copy or completion that takes longer is kept alive by white space, this often

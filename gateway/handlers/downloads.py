@@ -12,8 +12,8 @@ from gateway.handlers.responses import Whole, begin
 from objstore.engine.frozen import Frozen, frozen_of
 from objstore.ports import Buffer
 
-SEND_BYTES = 256 << 10  # per write and per `send_idle_s`; a cell, so that a chunk of the engine is rarely cut
-AHEAD_BYTES = 1 << 20  # that wait for the client, so that several pieces leave in one system call
+SEND_BYTES = 256 << 10  # may wait for the client while more is fetched; a cell, so that chunks are rarely cut
+WRITE_BYTES = 1 << 20  # leave together, and have `send_idle_s` for it
 WHOLE_BYTES_MAX = 64 << 10  # of a body that is handed over at once: what a connection buffers anyway
 _NUDGE_BYTES = 16 << 10  # see `_hand_over`
 
@@ -57,6 +57,8 @@ class _Download:
         self._idle_s = call.settings.send_idle_s
         self._now = asyncio.get_running_loop().time
         self._next = 0.0
+        self._gathered: list[memoryview] = []
+        self._gathered_bytes = 0
 
     async def send(self, chunk: Buffer) -> None:
         self.left -= len(chunk)
@@ -64,13 +66,29 @@ class _Download:
             raise RuntimeError("the engine returned more bytes than were asked for")
         frozen = frozen_of(chunk)
         if frozen is not None and self._transport.get_extra_info("sslcontext") is None:
+            await self._write()
             await self._hand_over(frozen)
             return
-        self._let_wait(AHEAD_BYTES if self.left else WHOLE_BYTES_MAX)  # at the end it waits with nobody looking
         view = memoryview(chunk)
         for start in range(0, len(view), SEND_BYTES):
             self._went_on()
-            await self._writer.write(view[start : start + SEND_BYTES])
+            self._gathered.append(piece := view[start : start + SEND_BYTES])
+            self._gathered_bytes += len(piece)
+            if self._gathered_bytes >= WRITE_BYTES:
+                await self._write()
+        if not self.left:
+            await self._write()
+
+    async def _write(self) -> None:
+        """In one system call: each wakes the client."""
+        if not self._gathered:
+            return
+        if self._transport.is_closing():
+            raise ConnectionResetError
+        self._let_wait(SEND_BYTES if self.left else WHOLE_BYTES_MAX)  # at the end it waits with nobody looking
+        pieces, self._gathered, self._gathered_bytes = self._gathered, [], 0
+        self._transport.writelines(pieces)
+        await self._writer.drain()
 
     async def _hand_over(self, frozen: Frozen) -> None:
         """Past the transport, whenever that holds nothing. It alone can wait for a full socket, and tell of a broken
