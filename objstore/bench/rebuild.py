@@ -17,6 +17,7 @@ from objstore.model.errors import Unavailable
 
 LOOK_S = 0.25
 REPAIR_S = 3600.0
+QUIET_S = 5.0  # for so long after the last client repair holds back: the cluster is not idle yet
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +38,8 @@ async def measure_repair(session: Session, phase: Phase, progress: Progress, har
     """`harm`: ends a node for good. With `phase.rate` GETs go on at that rate, for `phase.seconds` before it and for as
     long as the repair works. Unavailable if it does not end."""
     await session.fill(phase, progress)
+    if not phase.rate and not session.is_over:
+        await asyncio.sleep(QUIET_S)
     if session.is_over:
         raise Ended("it was ended before the node was")
     before: Quantiles | None = None
