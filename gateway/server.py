@@ -19,6 +19,7 @@ from aiohttp.http_exceptions import LineTooLong
 
 from gateway.app import Gateway
 from gateway.handlers.responses import Whole, failure, stamp
+from gateway.intake import Lender
 from gateway.port import Engine
 from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error
@@ -30,22 +31,23 @@ from objstore.model.traffic import Traffic
 LINE_BYTES_MAX = 16 * 1024  # request line: a key of 1024 bytes, percent-encoded, and a presigned query
 HEADER_BYTES_MAX = 16 * 1024  # one header
 HEADERS_MAX = 256
-READ_BUFFER_BYTES = 256 * 1024  # of one connection
+READ_BUFFER_BYTES = 64 * 1024  # twice this is read of a body that nobody has asked for yet
 BACKLOG = 1024
 _LOOPBACK = ("127.0.0.1", "::1")
 
 
-class _Connection(web.RequestHandler):
+class _Connection(Lender):
     """What aiohttp refuses before there is a request (a bad request line, header or length) is an S3 error too.
 
     `begin`: the first bytes of a request that another process has read."""
 
-    __slots__ = ("_answered", "_begin", "_gateway", "_has_begun", "_left", "_remote")
+    __slots__ = ("_answered", "_begin", "_gateway", "_has_begun", "_remote")
 
     def __init__(self, gateway: Gateway, manager: web.Server, begin: bytes, **options: Any) -> None:
         super().__init__(manager, **options)
         self._gateway = gateway
         self._begin = begin
+        self._intake = None
         self._left = 0  # bytes of the request that are still to come, or LOST
         self._has_begun = False  # to wait for requests
         self._answered = 0  # of the requests that were parsed; not one after which the connection ends
@@ -94,6 +96,7 @@ class _Connection(web.RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
+        self.drop_rest()
         resp, is_gone = await super().finish_response(request, resp, start_time)
         if resp.keep_alive and not is_gone:
             self._answered += 1

@@ -23,6 +23,13 @@ if TYPE_CHECKING:  # whoever only asks, without a loop, starts faster without it
 Buffer: TypeAlias = bytes | bytearray | memoryview
 Payload: TypeAlias = Buffer | FilePart
 
+BLOCK = 4096  # of files: what is written directly, and given back by a hole
+
+
+def padded(length: int) -> int:
+    """In whole blocks."""
+    return -(-length // BLOCK) * BLOCK
+
 
 class Clock(Protocol):
     def monotonic(self) -> float:
@@ -61,15 +68,22 @@ class File(Protocol):
     def pwrite(self, data: Buffer, offset: int) -> None:
         """All of it, or OSError. Not durable before `sync`."""
 
+    def write_direct(self, pieces: Sequence[Buffer], offset: int) -> None:
+        """As `pwrite` of them all, in whole blocks: from a multiple of BLOCK, and with zeros up to the next. Past the
+        page cache where that can be, so it waits for the medium; still not durable before `sync`."""
+
+    def read_direct(self, length: int, offset: int, room: memoryview | None = None) -> Buffer:
+        """As `pread`, but from the medium where that can be (it may have a cache of its own); the page cache stays as
+        it is. The result may be a part of `room`, if that begins a page and has two BLOCKs to spare."""
+
+    def read_cached(self, place: memoryview, offset: int) -> bool:
+        """Fill it without waiting for the medium; may be called on the loop. False: that cannot be."""
+
     def sync(self) -> None:
         """fdatasync: contents and size are durable on return. An OSError here is fatal: never retry."""
 
     def punch(self, offset: int, length: int) -> None:
         """Give the space back; the range reads as zeros. A file system that cannot: no effect."""
-
-    def write_out(self, offset: int, length: int) -> None:
-        """Ask that what is written there goes to the medium now, so that `sync` will have less to do. Advice:
-        nothing is durable by it."""
 
     def uncache(self, offset: int, length: int) -> None:
         """Ask that the next read of the range comes from the medium. Advice, of no effect on a file system that is in
@@ -171,6 +185,10 @@ class Transport(Protocol):
     def send(self, address: str, request: Request, payload: Buffer, *, timeout_s: float, told: Told) -> None:
         """As `call`, without a task that waits: `told` gets the answer or the error; once, and not before this returns.
         It must not raise."""
+
+    def buffer_for(self, address: str, length: int, offset: int) -> memoryview:
+        """Arbitrary bytes, to be filled with a payload that will be written at `offset` of a file there. It may get
+        there, and onto the disk, without a copy."""
 
 
 class Boards(Protocol):

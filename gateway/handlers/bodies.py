@@ -7,27 +7,97 @@ authentication and the checks of headers. Nothing may be committed unless `Paylo
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Sequence
+from contextlib import aclosing
 
 from aiohttp import StreamReader, web
 
 from gateway.handlers.call import Call, Trace
+from gateway.intake import BYTES_PER_S_MIN, Intake, Lender
 from gateway.s3.errors import S3Error
 from gateway.s3.payload import Payload, read_small_body
 from gateway.settings import GatewaySettings
+from objstore.engine.exact import Filling
+from objstore.model.buffers import fresh_buffer
 from objstore.ports import Buffer
 
-_BYTES_PER_S_MIN = 256  # of a body, while the gateway waits for it: a byte now and then holds no connection
+INTAKE_BYTES_MIN = 128 << 10  # less is not worth taking the socket from its parser
+BUFFER_BYTES = 512 << 10  # of a body that is being read, in memory before its handler has it
+_TURN_BYTES = 1 << 20  # are hashed before others get a turn
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
-async def upload(call: Call, payload: Payload) -> AsyncIterator[Buffer]:
+def upload(call: Call, payload: Payload) -> AsyncIterator[Buffer]:
     """The bytes of one object or part. `payload.finish` then vouches for them, or raises."""
-    async for data in received(call):
+    if (call.request.content_length or 0) < INTAKE_BYTES_MIN:
+        return _decoded(received(call), payload)
+    return _LargeUpload(call, payload)
+
+
+async def _decoded(buffers: AsyncIterator[Buffer], payload: Payload) -> AsyncIterator[Buffer]:
+    async for data in buffers:
         for piece in payload.feed(data):
             yield piece
     if payload.is_whole:  # else the engine says that it is not
         payload.check_hash()
+
+
+class _LargeUpload(Filling):
+    """What the connection has read already comes as that of a small one, the rest by an `Intake`."""
+
+    def __init__(self, call: Call, payload: Payload) -> None:
+        self._call = call
+        self._payload = payload
+        self._length = call.request.content_length or 0
+        self._intake: Intake | None = None
+        self._pieces = _decoded(self._buffers(), payload)
+
+    def __anext__(self) -> Awaitable[Buffer]:
+        return anext(self._pieces)
+
+    def can_fill(self, length: int) -> bool:
+        intake = None if self._payload.is_framed else self._borrowed()
+        return intake is not None and length <= intake.left
+
+    async def fill(self, places: Sequence[memoryview]) -> None:
+        await self._receive(places)
+        fed = 0
+        for place in places:
+            self._payload.feed(place)
+            if (fed := fed + len(place)) > _TURN_BYTES:
+                fed = 0
+                await asyncio.sleep(0)
+
+    async def _buffers(self) -> AsyncIterator[Buffer]:
+        async with aclosing(received(self._call)) as parsed:
+            while (intake := self._borrowed()) is None:
+                if (data := await anext(parsed, None)) is None:
+                    return
+                yield data
+        while intake.left:
+            buffer = memoryview(fresh_buffer(min(intake.left, BUFFER_BYTES)))
+            await self._receive([buffer])
+            yield buffer
+
+    def _borrowed(self) -> Intake | None:
+        request, trace = self._call.request, self._call.trace
+        left, connection = self._length - trace.bytes_in, request.protocol
+        is_drained = request.content.total_bytes == trace.bytes_in
+        if self._intake is None and left >= INTAKE_BYTES_MIN and is_drained and isinstance(connection, Lender):
+            _tell_to_continue(request, trace)
+            self._intake = connection.lend(request.content, left, self._call.settings.body_idle_s)
+        return self._intake
+
+    async def _receive(self, places: Sequence[memoryview]) -> None:
+        assert self._intake is not None
+        try:
+            await self._intake.fill(places)
+        except TimeoutError:
+            raise S3Error("RequestTimeout") from None
+        except ConnectionError as error:
+            raise S3Error("IncompleteBody") from error
+        finally:
+            self._call.trace.bytes_in = self._length - self._intake.left
 
 
 async def read_document(call: Call, *, has_checksum: bool = True) -> bytes:
@@ -46,16 +116,17 @@ async def read_document(call: Call, *, has_checksum: bool = True) -> bytes:
     return bytes(body)
 
 
-def received(call: Call) -> AsyncIterator[bytes]:
+def received(call: Call) -> AsyncGenerator[bytes, None]:
     return incoming(call.request, call.trace, call.settings)
 
 
-async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySettings) -> AsyncIterator[bytes]:
+async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySettings) -> AsyncGenerator[bytes, None]:
     """Network buffers as they come. Waiting for too long, or a lost connection, is an S3Error.
 
     Every wait takes from `patience`, every byte gives a little back. What the engine takes to write does not count.
     """
     content = request.content
+    content.set_read_chunk_size(BUFFER_BYTES // 2)
     read = _first_buffer if request.content_length else type(content).readany  # HTTP chunks may be tiny
     now = settings.clock.monotonic
     patience = settings.body_idle_s
@@ -68,7 +139,7 @@ async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySett
                 began = now()
                 async with asyncio.timeout(patience):
                     data = await read(content)
-                patience = min(patience - (now() - began) + len(data) / _BYTES_PER_S_MIN, settings.body_idle_s)
+                patience = min(patience - (now() - began) + len(data) / BYTES_PER_S_MIN, settings.body_idle_s)
         except TimeoutError:
             raise S3Error("RequestTimeout") from None
         except (ConnectionError, web.RequestPayloadError, web.PayloadAccessError) as error:

@@ -101,6 +101,11 @@ class Payload:
         return self._finish_checksum()
 
     @property
+    def is_framed(self) -> bool:
+        """What is fed is more than the bytes of the object."""
+        return self._decoder is not None
+
+    @property
     def is_whole(self) -> bool:
         return self._received == self.length
 

@@ -14,17 +14,21 @@ import ctypes
 import errno
 import fcntl
 import os
+from collections.abc import Callable, Sequence
 from pathlib import PurePosixPath
 
+from objstore.model.buffers import address_of, aligned_buffer
 from objstore.model.errors import Fatal
-from objstore.ports import Buffer
+from objstore.ports import BLOCK, Buffer, padded
 
 _KEEP_SIZE = 0x01
 _PUNCH_HOLE = 0x02
 _BEGIN_TO_WRITE = 0x02  # SYNC_FILE_RANGE_WRITE
 _NO_HOLES = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)  # the file system cannot; harmless
 _NO_WAIT: int = getattr(os, "RWF_NOWAIT", 0)  # Linux: read what is in the page cache
+_DIRECT: int = getattr(os, "O_DIRECT", 0)
 _SAMPLED_BYTES = 128 * 1024  # what Linux reads ahead at a time, and so has in the cache together
+_Move = Callable[[int, list[memoryview], int], int]
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -54,12 +58,13 @@ def sync_folder(path: str) -> None:
 
 
 class LocalFile:
-    """File over one descriptor; positions are explicit, so threads may share it."""
+    """Positions are explicit, so threads may share it."""
 
-    __slots__ = ("_fd",)
+    __slots__ = ("_direct", "_fd")
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
+        self._direct: LocalFile | None = None  # the same file once more, for what passes the page cache
 
     def pread(self, length: int, offset: int) -> bytes:
         data = os.pread(self._fd, length, offset)
@@ -115,6 +120,55 @@ class LocalFile:
             done = os.pwrite(self._fd, rest, offset)
             rest = rest[done:]
 
+    def write_direct(self, pieces: Sequence[Buffer], offset: int) -> None:
+        assert offset % BLOCK == 0
+        blocks = _in_blocks(pieces)
+        done, length = self._directly(os.pwritev, blocks, offset) or 0, sum(map(len, blocks))
+        if done < length:  # a disk that is full says so now
+            self.pwrite(memoryview(b"".join(blocks))[done:], offset + done)
+            self._write_out(offset, length)
+
+    def read_direct(self, length: int, offset: int, room: memoryview | None = None) -> Buffer:
+        skip = offset % BLOCK
+        span = padded(skip + length)
+        blocks = room[:span] if room is not None and len(room) >= span else aligned_buffer(span, BLOCK)
+        done = self._directly(os.preadv, [blocks], offset - skip)
+        if done is not None and done >= skip + length:
+            return blocks[skip : skip + length]
+        self.uncache(offset - skip, span)
+        return self.pread(length, offset)
+
+    def read_cached(self, place: memoryview, offset: int) -> bool:
+        try:
+            return bool(_NO_WAIT) and os.preadv(self._fd, [place], offset, _NO_WAIT) == len(place)
+        except OSError:  # as in `is_cached`
+            return False
+
+    def _directly(self, move: _Move, blocks: list[memoryview], offset: int) -> int | None:
+        """Bytes moved; None: not on this file system, or not now."""
+        try:
+            direct = self._direct = self._direct or self._opened_directly()
+        except OSError:
+            return None
+        try:
+            return move(direct._fd, blocks, offset)
+        except OSError as error:
+            if error.errno != errno.EINVAL:  # it wants larger blocks
+                raise
+            return None
+
+    def _opened_directly(self) -> LocalFile:
+        """O_DIRECT is a matter of the descriptor, and others use ours meanwhile."""
+        if not _DIRECT:
+            raise OSError(errno.EINVAL, "this system has no O_DIRECT")
+        return LocalFile(os.open(f"/proc/self/fd/{self._fd}", os.O_RDWR | os.O_CLOEXEC | _DIRECT))
+
+    def _write_out(self, offset: int, length: int) -> None:
+        """Else the disk rests until the sync, and then everybody waits for it."""
+        if hasattr(_libc, "sync_file_range"):
+            begin, size, how = ctypes.c_int64(offset), ctypes.c_int64(length), ctypes.c_uint(_BEGIN_TO_WRITE)
+            _libc.sync_file_range(ctypes.c_int(self._fd), begin, size, how)
+
     def sync(self) -> None:
         os.fdatasync(self._fd)
 
@@ -129,11 +183,6 @@ class LocalFile:
             if code != errno.EINTR:
                 raise OSError(code, os.strerror(code))
 
-    def write_out(self, offset: int, length: int) -> None:
-        if length > 0 and hasattr(_libc, "sync_file_range"):
-            begin, size, how = ctypes.c_int64(offset), ctypes.c_int64(length), ctypes.c_uint(_BEGIN_TO_WRITE)
-            _libc.sync_file_range(ctypes.c_int(self._fd), begin, size, how)
-
     def uncache(self, offset: int, length: int) -> None:
         if length > 0 and hasattr(os, "posix_fadvise"):
             with contextlib.suppress(OSError):  # advice only
@@ -143,6 +192,7 @@ class LocalFile:
         return os.fstat(self._fd).st_size
 
     def close(self) -> None:
+        self._direct = None
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
             os.close(fd)
@@ -150,6 +200,32 @@ class LocalFile:
     def __del__(self) -> None:
         with contextlib.suppress(OSError):
             self.close()
+
+
+def _in_blocks(pieces: Sequence[Buffer]) -> list[memoryview]:
+    """The same bytes and zeros behind, in whole blocks at the borders of pages. What lies so already is not copied."""
+    blocks: list[memoryview] = []
+    loose: list[Buffer] = []
+    for piece in pieces:
+        head = -sum(map(len, loose)) % BLOCK  # of it, in the block that those before have begun
+        end = head + (len(piece) - head) // BLOCK * BLOCK
+        if not isinstance(piece, memoryview) or piece.readonly or end <= head or (address_of(piece) + head) % BLOCK:
+            loose.append(piece)
+        else:
+            blocks += [*_copied([*loose, piece[:head]]), piece[head:end]]
+            loose = [piece[end:]]
+    return blocks + _copied(loose)
+
+
+def _copied(pieces: Sequence[Buffer]) -> list[memoryview]:
+    length = sum(map(len, pieces))
+    if not length:
+        return []
+    blocks, at = aligned_buffer(padded(length), BLOCK), 0
+    for piece in (*pieces, bytes(-length % BLOCK)):
+        blocks[at : at + len(piece)] = piece
+        at += len(piece)
+    return [blocks]
 
 
 class LocalDisk:

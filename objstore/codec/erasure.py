@@ -36,6 +36,9 @@ class Codec(Protocol):
     def rebuild(self, cells: Mapping[int, Buffer], want: Sequence[int]) -> dict[int, bytes]:
         """At least k cells of one length > 0 by shard -> the wanted shards, data or parity."""
 
+    def rebuild_into(self, cells: Mapping[int, Buffer], places: Mapping[int, memoryview]) -> None:
+        """As `rebuild` of the shards of `places`, none of which is among the cells; each is written to its place."""
+
 
 _MAKERS: Mapping[str, type[IsalCodec | ZfecCodec]] = {"isal": IsalCodec, "zfec": ZfecCodec}
 

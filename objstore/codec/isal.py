@@ -2,7 +2,7 @@
 
 The library comes inside pyeclib's wheel, but pyeclib's own API is not used: it puts an 80-byte header of its own
 in front of every fragment (our envelope says all of that already) and copies each cell on the way in and out. Here
-ctypes hands ISA-L the addresses of the caller's cells and of fresh `bytes` objects, with the GIL released.
+ctypes hands ISA-L the addresses of the caller's cells and of its places or fresh `bytes` objects, without the GIL.
 
 Invariants: every length and count is checked before the native call; buffers stay locked during it; the `bytes`
 that it fills are seen by nobody else before it returns.
@@ -49,7 +49,6 @@ class _PyBuffer(ctypes.Structure):
 _get_buffer = ctypes.PYFUNCTYPE(c_int, py_object, c_void_p, c_int)(("PyObject_GetBuffer", ctypes.pythonapi))
 _release_buffer = ctypes.PYFUNCTYPE(None, c_void_p)(("PyBuffer_Release", ctypes.pythonapi))
 _new_bytes = ctypes.PYFUNCTYPE(py_object, c_void_p, c_ssize_t)(("PyBytes_FromStringAndSize", ctypes.pythonapi))
-_bytes_address = ctypes.PYFUNCTYPE(c_void_p, py_object)(("PyBytes_AsString", ctypes.pythonapi))
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,25 +148,28 @@ def _rebuild_tables(k: int, m: int, have: tuple[int, ...], want: tuple[int, ...]
     return _tables(k, bytes(rows))
 
 
-def _apply(tables: ctypes.Array[c_char], cells: Sequence[Buffer], length: int) -> list[bytes]:
-    """One product of the coefficients in `tables` with the cells."""
-    k = len(cells)
-    rows = len(tables) // (_TABLE * k)
-    views = (_PyBuffer * k)()
+def _apply(tables: ctypes.Array[c_char], cells: Sequence[Buffer], results: Sequence[Buffer], length: int) -> None:
+    """One product of the coefficients in `tables` with the cells, written into `results`. All are of that length."""
+    buffers, k = (*cells, *results), len(cells)
+    assert len(tables) == _TABLE * k * len(results)
+    views = (_PyBuffer * len(buffers))()
     size = ctypes.sizeof(_PyBuffer)
     locked = 0
     try:
-        for cell in cells:
-            _get_buffer(cell, byref(views, locked * size), 0)
+        for buffer in buffers:
+            _get_buffer(buffer, byref(views, locked * size), 0)
             locked += 1
-        sources = (c_void_p * k)(*(view.buf for view in views))
-        results: list[bytes] = [_new_bytes(None, length) for _ in range(rows)]  # not initialised
-        targets = (c_void_p * rows)(*map(_bytes_address, results))
-        _library().apply(length, k, rows, tables, sources, targets)
-        return results
+        addresses = (c_void_p * locked)(*[view.buf for view in views])
+        _library().apply(length, k, len(results), tables, addresses, byref(addresses, k * ctypes.sizeof(c_void_p)))
     finally:
         for i in range(locked):
             _release_buffer(byref(views, i * size))
+
+
+def _made(tables: ctypes.Array[c_char], cells: Sequence[Buffer], count: int, length: int) -> list[bytes]:
+    results: list[bytes] = [_new_bytes(None, length) for _ in range(count)]  # not initialised
+    _apply(tables, cells, results, length)
+    return results
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,13 +185,22 @@ class IsalCodec:
 
     def encode(self, cells: Sequence[Buffer]) -> list[bytes]:
         length = common_length(cells, self.k)
-        return _apply(_encode_tables(self.k, self.m), cells, length)
+        return _made(_encode_tables(self.k, self.m), cells, self.m, length)
 
     def rebuild(self, cells: Mapping[int, Buffer], want: Sequence[int]) -> dict[int, bytes]:
         have = tuple(sorted(cells)[: self.k])
         used = [cells[shard] for shard in have]
         length = common_length(used, self.k)
         lost = tuple(shard for shard in want if shard not in cells)
-        fresh = _apply(_rebuild_tables(self.k, self.m, have, lost), used, length) if lost else []
+        fresh = _made(_rebuild_tables(self.k, self.m, have, lost), used, len(lost), length) if lost else []
         rebuilt = dict(zip(lost, fresh, strict=True))
         return {shard: rebuilt[shard] if shard in rebuilt else bytes(cells[shard]) for shard in want}
+
+    def rebuild_into(self, cells: Mapping[int, Buffer], places: Mapping[int, memoryview]) -> None:
+        have = tuple(sorted(cells)[: self.k])
+        used, results = [cells[shard] for shard in have], list(places.values())
+        length = common_length(used, self.k)
+        if any([place.readonly or place.nbytes != length for place in results]):
+            raise ValueError(f"places for cells of {length} bytes must be as long, and writable")
+        if results:
+            _apply(_rebuild_tables(self.k, self.m, have, tuple(places)), used, results, length)

@@ -27,7 +27,13 @@ class Remade(NamedTuple):
 
 def window_length(shape: SegmentShape, shard: int, stripes: range) -> int:
     """Bytes of a window, checksums included."""
-    return sum(shape.sealed_length(shard, stripe) for stripe in stripes)
+    return shape.cell_offset(len(stripes) - 1) + shape.sealed_length(shard, stripes[-1])
+
+
+def cell_in(window: memoryview, shape: SegmentShape, shard: int, stripes: range, stripe: int) -> memoryview:
+    """Without its checksum."""
+    begin = shape.cell_offset(stripe - stripes.start)
+    return window[begin : begin + shape.cell_length(shard, stripe)]
 
 
 class Outgoing:
@@ -35,43 +41,63 @@ class Outgoing:
     its place in `cells`, and is not moved again. Fill them, then `seal`, then send `windows`.
 
     `prefixes`: what each shard's buffer begins with, before its window (the header of an envelope, or nothing).
+    `buffer`: gives one for a shard, of so many bytes.
     """
 
-    def __init__(self, shape: SegmentShape, stripes: range, prefixes: Sequence[bytes]) -> None:
+    def __init__(
+        self, shape: SegmentShape, stripes: range, prefixes: Sequence[bytes], buffer: Callable[[int, int], memoryview]
+    ) -> None:
         assert len(prefixes) == shape.k + shape.m
         self._shape = shape
         self._stripes = stripes
-        self._begins = [len(prefix) for prefix in prefixes]
         self.windows: list[memoryview] = []
+        self._bare: list[memoryview] = []  # without prefixes
         for shard, prefix in enumerate(prefixes):
-            window = memoryview(fresh_buffer(len(prefix) + window_length(shape, shard, stripes)))
+            window = buffer(shard, len(prefix) + window_length(shape, shard, stripes))
             window[: len(prefix)] = prefix
             self.windows.append(window)
-        self.cells = [self._place(shard, stripe) for stripe in stripes for shard in range(shape.k)]
+            self._bare.append(window[len(prefix) :])
+        self.cells = [cell_in(self._bare[j], shape, j, stripes, stripe) for stripe in stripes for j in range(shape.k)]
 
     @property
     def size(self) -> int:
         """Bytes of the body in it."""
         return sum(map(len, self.cells))
 
-    def _place(self, shard: int, stripe: int, extra: int = 0) -> memoryview:
-        """Where the cell lies, and `extra` bytes behind it."""
-        shape = self._shape
-        begin = self._begins[shard] + shape.cell_offset(stripe) - shape.cell_offset(self._stripes.start)
-        return self.windows[shard][begin : begin + shape.cell_length(shard, stripe) + extra]
-
     def seal(self, codec: Codec, fragment: Callable[[int], FragmentId]) -> None:
         """Make the parity cells, and the checksums of all. `fragment`: the id of a shard."""
-        shape = self._shape
-        for stripe in self._stripes:
-            length = shape.coding_length(stripe)
-            data = [self._place(shard, stripe) for shard in range(shape.k)]
-            parity = codec.encode([pad(cell, length) for cell in data])
-            for shard in range(shape.k + shape.m):
-                place = self._place(shard, stripe, CHECKSUM)
-                if shard >= shape.k:
-                    place[:-CHECKSUM] = parity[shard - shape.k]
-                place[-CHECKSUM:] = seal(fragment(shard), stripe, place[:-CHECKSUM])
+        shape, shards = self._shape, list(enumerate(self._bare))
+        decode(codec, shape, self._stripes, dict(shards[: shape.k]), dict(shards[shape.k :]))
+        for shard, window in shards:
+            _seal_cells(fragment(shard), shape, self._stripes, window)
+
+
+def decode(
+    codec: Codec, shape: SegmentShape, stripes: range, have: Mapping[int, memoryview], want: Mapping[int, memoryview]
+) -> None:
+    """Fill the cells of the windows `want`, data or parity, from k others. Their checksums are left arbitrary.
+
+    Each byte is coded with those at the same place in the other shards, and with nothing else. So all stripes whose
+    cells are equally long take one call, with whatever stands between their cells."""
+    last = stripes[-1]
+    length = shape.coding_length(last)
+    is_ragged = shape.cell_length(shape.k - 1, last) < length
+    begin = shape.cell_offset(len(stripes) - 1)
+    if even := begin if is_ragged else begin + length:
+        codec.rebuild_into({j: window[:even] for j, window in have.items()}, {j: to[:even] for j, to in want.items()})
+    if is_ragged:
+        cells = {shard: pad(cell_in(window, shape, shard, stripes, last), length) for shard, window in have.items()}
+        for shard, cell in codec.rebuild(cells, list(want)).items():
+            place = cell_in(want[shard], shape, shard, stripes, last)
+            place[:] = memoryview(cell)[: len(place)]
+
+
+def _seal_cells(fragment: FragmentId, shape: SegmentShape, stripes: range, window: memoryview) -> None:
+    begin = 0
+    for stripe in stripes:
+        end = begin + shape.cell_length(fragment.shard, stripe)
+        window[end : end + CHECKSUM] = seal(fragment, stripe, window[begin:end])
+        begin = end + CHECKSUM
 
 
 def open_window(fragment: FragmentId, shape: SegmentShape, stripes: range, window: Buffer) -> list[memoryview]:
@@ -97,22 +123,17 @@ def remake(
     wanted: Sequence[int],
 ) -> Remade:
     """The wanted shards' windows: as they were read, or decoded from k others. `fragment`: the id of a shard."""
-    cells: dict[int, list[memoryview]] = {}
     bad: dict[int, Corrupt] = {}
     for shard, window in read.items():
         try:
-            cells[shard] = open_window(fragment(shard), shape, stripes, window)
+            open_window(fragment(shard), shape, stripes, window)
         except Corrupt as error:
             bad[shard] = error
     if bad:
         return Remade({}, bad)
-    missing = [shard for shard in wanted if shard not in read]
-    pieces: dict[int, list[Buffer]] = {shard: [] for shard in missing}
-    for i, stripe in enumerate(stripes) if missing else ():
-        length = shape.coding_length(stripe)
-        decoded = codec.rebuild({shard: pad(opened[i], length) for shard, opened in cells.items()}, missing)
-        for shard in missing:
-            cell = memoryview(decoded[shard])[: shape.cell_length(shard, stripe)]
-            pieces[shard] += (cell, seal(fragment(shard), stripe, cell))
-    made: dict[int, Buffer] = {shard: b"".join(found) for shard, found in pieces.items()}
+    made = {j: memoryview(fresh_buffer(window_length(shape, j, stripes))) for j in wanted if j not in read}
+    if made:
+        decode(codec, shape, stripes, {shard: memoryview(window) for shard, window in read.items()}, made)
+    for shard, window in made.items():
+        _seal_cells(fragment(shard), shape, stripes, window)
     return Remade({shard: made[shard] if shard in made else read[shard] for shard in wanted}, {})

@@ -34,3 +34,7 @@ class ZfecCodec:
         parity = dict(zip(lost_parity, self._encoder.encode(data, lost_parity), strict=True)) if lost_parity else {}
         known = {**dict(enumerate(data)), **cells, **parity}
         return {shard: bytes(known[shard]) for shard in want}
+
+    def rebuild_into(self, cells: Mapping[int, Buffer], places: Mapping[int, memoryview]) -> None:
+        for shard, cell in self.rebuild(cells, list(places)).items():
+            places[shard][:] = cell

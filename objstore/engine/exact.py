@@ -2,11 +2,24 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import AsyncIterator, Sequence
 
 from objstore.model.buffers import fresh_buffer
 from objstore.model.errors import IncompleteBody
 from objstore.ports import Buffer
+
+
+class Filling(AsyncIterator[Buffer]):
+    """A body that can, between two of its chunks, put its next bytes where they are wanted: that spares a copy."""
+
+    @abstractmethod
+    def can_fill(self, length: int) -> bool:
+        """Whether `fill` would take so many bytes now."""
+
+    @abstractmethod
+    async def fill(self, places: Sequence[memoryview]) -> None:
+        """All of them, one after the other. Raises what asking for a chunk would."""
 
 
 async def whole(body: AsyncIterator[Buffer], length: int) -> bytes:
@@ -42,22 +55,26 @@ class ExactReader:
 
     async def fill(self, places: Sequence[memoryview]) -> None:
         """The next bytes of the body into these places, one after the other. IncompleteBody as above."""
-        begun = self.taken
-        for place in places:
-            filled, length = 0, len(place)
-            while filled < length:
-                if not self._rest:
-                    chunk = await anext(self._body, None)
-                    if chunk is None:
-                        short = begun + sum(map(len, places)) - self.taken
-                        raise IncompleteBody(f"the body ended after {self.taken} bytes, {short} short of this stripe")
-                    self._rest = memoryview(chunk)
-                    continue
-                step = min(length - filled, len(self._rest))
-                place[filled : filled + step] = self._rest[:step]
+        body, end = self._body, self.taken + sum(map(len, places))
+        empty = [place for place in reversed(places) if place]  # the next one last
+        while empty:
+            if self._rest:
+                place = empty.pop()
+                step = min(len(place), len(self._rest))
+                place[:step] = self._rest[:step]
                 self._rest = self._rest[step:]
-                filled += step
                 self.taken += step
+                if step < len(place):
+                    empty.append(place[step:])
+            elif isinstance(body, Filling) and body.can_fill(end - self.taken):
+                await body.fill(empty[::-1])
+                self.taken = end
+                return
+            elif (chunk := await anext(body, None)) is not None:
+                self._rest = memoryview(chunk)
+            else:
+                short = end - self.taken
+                raise IncompleteBody(f"the body ended after {self.taken} bytes, {short} short of this stripe")
 
     async def expect_end(self) -> None:
         """IncompleteBody when more bytes come. Also runs the checks that a body makes at its end."""

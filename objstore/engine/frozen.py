@@ -35,10 +35,11 @@ class Frozen(mmap.mmap):
 
 
 def freeze(buffers: Sequence[Buffer]) -> Sequence[Buffer]:
-    """The same bytes: as one view of a `Frozen`, or as they are where that is not worth it or cannot be."""
+    """The same bytes: as one view of a `Frozen`, or of a copy where that is not worth it or cannot be. What they were
+    read into is needed for other reads."""
     length = sum(map(len, buffers))
     if length < BYTES_MIN or not hasattr(os, "memfd_create"):
-        return buffers
+        return [b"".join(buffers)]
     with contextlib.suppress(OSError), contextlib.ExitStack() as closing:
         descriptor = os.memfd_create("objstore-cache", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
         closing.callback(os.close, descriptor)
@@ -48,7 +49,7 @@ def freeze(buffers: Sequence[Buffer]) -> Sequence[Buffer]:
             frozen.descriptor = descriptor
             weakref.finalize(frozen, closing.pop_all().close)
             return [memoryview(frozen)]
-    return buffers
+    return [b"".join(buffers)]
 
 
 def _is_to_spare(descriptor: int) -> bool:

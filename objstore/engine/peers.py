@@ -28,7 +28,7 @@ from objstore.model.errors import (
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
 from objstore.ports import Buffer, Clock, Transport
-from objstore.wire.messages import MapFound, MapRead, Named, Reply, Request, encode_message, is_sealed
+from objstore.wire.messages import MapFound, MapRead, Named, Reply, Request, answer_bytes, encode_message, is_sealed
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +61,7 @@ class Peers:
         self._refreshing: asyncio.Task[None] | None = None
         self._asked = 0  # nodes, for the map
         self._encoded_request: Request | None = None  # the last one, and
-        self._encoded, self._is_sealed = b"", False
+        self._encoded: tuple[bytes, bool, int] = b"", False, 0
         self._closed = False
         self._look_after = 0.0  # when the leases may be read again for a node that does not answer
 
@@ -156,6 +156,10 @@ class Peers:
         heard = partial(self._heard, node, told)
         self._transport.send(address, self._named(node, request), payload, timeout_s=timeout_s, told=heard)
 
+    def buffer_for(self, node: NodeId | None, length: int, offset: int) -> memoryview:
+        """As Transport.buffer_for; any node, or none, may get it in the end."""
+        return self._transport.buffer_for(self._addresses.get(node, "") if node else "", length, offset)
+
     def _heard(self, node: NodeId, told: ToldBy, reply: Reply | ObjstoreError, data: bytes | memoryview) -> None:
         if isinstance(reply, ObjstoreError):
             self._failed(node, reply)
@@ -166,9 +170,9 @@ class Peers:
     def _named(self, node: NodeId, request: Request) -> Named:
         """The address may be another node's by now. The same request often goes to several nodes."""
         if request is not self._encoded_request:
-            self._encoded_request, self._encoded = request, encode_message(request)
-            self._is_sealed = is_sealed(request)
-        return Named(node, self._encoded, self._is_sealed)
+            self._encoded_request = request
+            self._encoded = encode_message(request), is_sealed(request), answer_bytes(request)
+        return Named(node, *self._encoded)
 
     def _address_of(self, node: NodeId) -> str:
         lease, address = self.directory.nodes.get(node), self._addresses.get(node)

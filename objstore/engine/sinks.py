@@ -21,12 +21,13 @@ PUT_TIMEOUT_S = 3.0
 OPEN_TIMEOUT_S = 2.0
 OPENING_S = 3.0  # for one stream to find a node that takes it
 COMMIT_TIMEOUT_S = 10.0
+SILENT_S_MAX = 30.0  # between two messages of a stream
 
 
 class Sink:
     """Where the windows of one shard go. `error` is the last reason why a node did not take it."""
 
-    prefix = b""  # what the buffer of the first window begins with
+    has_prefix = False  # the buffer of the first window begins with the header
 
     def __init__(
         self, peers: Peers, placer: Placer, partition: int, fragment: FragmentId, header: bytes, length: int
@@ -36,9 +37,11 @@ class Sink:
         self._partition = partition
         self._fragment = fragment
         self._header = header
+        self.prefix = header if self.has_prefix else b""
         self._length = length  # of the whole envelope
         self.node: NodeId | None = placer.first(fragment.shard)
         self.error: ObjstoreError | None = None if self.node else placer.why_none()
+        self._buffered = len(header) - len(self.prefix)  # where in it the next buffer begins
         self.gave_up = False  # it will not take another window
         self.asked: NodeId | None = None  # whose answer is waited for
         self._waiting: asyncio.Timeout | None = None
@@ -54,6 +57,11 @@ class Sink:
             raise DeadlineExceeded(f"node {node} is silent") from None
         finally:
             self.asked = self._waiting = None
+
+    def buffer(self, length: int) -> memoryview:
+        """For the next window."""
+        offset, self._buffered = self._buffered, self._buffered + length
+        return self._peers.buffer_for(self.node, length, offset)
 
     def leave(self) -> None:
         """Whoever is `asked` counts as failed now."""
@@ -79,11 +87,12 @@ class Sink:
 class OneShot(Sink):
     """Keeps the whole small envelope, so that it can be offered to one node after the other."""
 
+    has_prefix = True
+
     def __init__(
         self, peers: Peers, placer: Placer, partition: int, fragment: FragmentId, header: bytes, length: int
     ) -> None:
         super().__init__(peers, placer, partition, fragment, header, length)
-        self.prefix = self._header
         self._pieces: list[memoryview] = []
 
     async def put(self, window: memoryview) -> None:
@@ -148,11 +157,19 @@ class Stream(Sink):
         self._ended = window is None
         return window
 
+    async def _next_or_empty(self) -> memoryview | None:
+        """A slow client takes longer for a window than a node keeps a silent stream."""
+        try:
+            async with asyncio.timeout(SILENT_S_MAX):
+                return await self._next()
+        except TimeoutError:
+            return memoryview(b"")
+
     async def _send_all(self) -> None:
         await self._open_somewhere()
         assert self.node is not None and self._stream is not None
         offset = len(self._header)
-        while (window := await self._next()) is not None:
+        while (window := await self._next_or_empty()) is not None:
             await self._ask(self.node, FragWrite(self._stream, offset), window, timeout_s=PUT_TIMEOUT_S)
             offset += len(window)
         assert offset == self._length

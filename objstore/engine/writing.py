@@ -12,7 +12,7 @@ import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import product
-from math import inf
+from math import ceil, inf
 from typing import Any
 
 from objstore.codec.envelope import EnvelopeHeader, encode_header, shape_of
@@ -32,10 +32,14 @@ from objstore.model.manifest import BlobRef, FragmentId
 from objstore.ports import Buffer
 from objstore.wire.messages import FragErase, Ping
 
-ONE_SHOT_BYTES_MAX = limits.MIB  # up to here an envelope is kept and sent whole, so that a handoff needs no rebuild
+# Up to here an envelope is kept and sent whole, so that a handoff needs no rebuild: with k = 4, parts of 8 MiB.
+ONE_SHOT_BYTES_MAX = 2 * limits.MIB + 64 * limits.KIB
 INLINE_WORK_BYTES_MAX = 64 * limits.KIB  # below this a thread costs more than the hashing and coding itself
 ONE_THREAD_BYTES_MAX = limits.MIB  # below this a second one costs more than coding, a tenth of hashing, takes
 WINDOW_BYTES = 4 * limits.MIB  # of the body that are coded and sent at once, in whole stripes
+WIDE_BYTES = 64 * limits.MIB  # the writes of a process share so much for wider windows, which take fewer messages,
+WIDE_S = 0.25  # ... as long as one passes in this time,
+WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much for each node
 SECOND_CHANCE_S = 2.0  # how long a write looks for a node for a shard that found none, while members have leases
 SECOND_CHANCE_PAUSE_S = 0.1
 PROBE_S = 1.0  # a node that just failed shows first that it answers
@@ -61,11 +65,12 @@ class BlobLabel:
 
 
 class BlobWriter:
-    """Writes blobs under the newest layout. One per process; keeps no state between calls."""
+    """Writes blobs under the newest layout. One per process."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
         self._discards: set[asyncio.Task[None]] = set()
+        self._writing = 0  # segments
 
     @property
     def cluster_id(self) -> str:
@@ -91,10 +96,11 @@ class BlobWriter:
         absent: list[tuple[int, int]] = []
         for segment in range(ref.segments):
             writer = SegmentWriter(self._peers, ref, segment, codec, label)
+            self._writing += 1
             try:
                 self._peers.need_room()
                 await writer.start()
-                for windows in writer.windows():
+                for windows in writer.windows(lambda: WIDE_BYTES // self._writing):
                     await body.fill(windows.cells)
                     await writer.add(windows, update)
                 absent += [(segment, shard) for shard in await writer.finish()]
@@ -102,6 +108,9 @@ class BlobWriter:
                 await writer.close()
                 self.discard((ref,))
                 raise
+            finally:
+                self._writing -= 1
+                writer.forget_errors()
         if absent:
             ref = BlobRef(ref.id, size, codec_name, code.k, code.m, ref.cell_size, ref.segment_size, tuple(absent))
         return ref, md5.digest()
@@ -177,13 +186,18 @@ class SegmentWriter:
             kind = OneShot if length <= ONE_SHOT_BYTES_MAX else Stream
             self._sinks.append(kind(self._peers, self._placer, self.partition, fragment, encoded, length))
 
-    def windows(self) -> Iterator[Outgoing]:
-        """One after the other, to be filled with the body and added."""
-        step = max(1, WINDOW_BYTES // (self.shape.k * self.shape.cell_size))
-        prefixes = [sink.prefix for sink in self._sinks]
-        for first in range(0, self.shape.stripes, step):
-            yield Outgoing(self.shape, range(first, min(first + step, self.shape.stripes)), prefixes)
-            prefixes = [b""] * len(self._sinks)
+    def windows(self, share: Callable[[], int]) -> Iterator[Outgoing]:
+        """One after the other, to be filled with the body and added. `share`: of WIDE_BYTES, now."""
+        shape, sinks, now = self.shape, self._sinks, asyncio.get_running_loop().time
+        prefixes = [sink.prefix for sink in sinks]
+        first, width = 0, shape.length if all(prefixes) else WINDOW_BYTES
+        while first < shape.stripes:
+            stripes = range(first, min(first + ceil(width / (shape.k * shape.cell_size)), shape.stripes))
+            began = now()
+            yield Outgoing(shape, stripes, prefixes, lambda shard, length: sinks[shard].buffer(length))
+            first, prefixes = stripes.stop, [b""] * len(sinks)
+            in_time = int(width * WIDE_S / max(now() - began, LEAST_S))
+            width = max(WINDOW_BYTES, min(in_time, share(), shape.k * WIDE_SHARD_BYTES))
 
     async def add(self, windows: Outgoing, digest: Callable[[Buffer], object]) -> None:
         """Hash, encode and queue what is in them. Returns while that is under way, once those before are queued.
@@ -388,6 +402,11 @@ class SegmentWriter:
             return False
         sink.node = node
         return True
+
+    def forget_errors(self) -> None:
+        """They hold frames that hold them, and windows: those would stay until somebody looks for cycles."""
+        for sink in self._sinks:
+            sink.error = None
 
     async def close(self) -> None:
         """Drop whatever is not durable; never raises for a node's failure."""

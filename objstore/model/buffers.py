@@ -17,6 +17,18 @@ _new_bytearray: Callable[[None, int], bytearray] = ctypes.PYFUNCTYPE(
 _SMALL = 4096  # below this the call costs more than clearing
 
 
+def address_of(buffer: bytearray | memoryview) -> int:
+    """Of the first byte of one that is writable and not empty."""
+    return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+
+
+def aligned_buffer(length: int, border: int) -> memoryview:
+    """As `fresh_buffer`, at an address that is a multiple of `border`."""
+    whole = fresh_buffer(length + border)
+    skip = -address_of(whole) % border
+    return memoryview(whole)[skip : skip + length]
+
+
 def fresh_buffer(length: int) -> bytearray:
     """Its contents are arbitrary, and may be those of anything that this process held: overwrite all of it."""
     return bytearray(length) if length < _SMALL else _new_bytearray(None, length)

@@ -5,13 +5,12 @@ goes with one commit, and its space is given back afterwards. Between request an
 request, then to the `settled` call of the commit, so a cancelled request leaks nothing.
 
 Changes of one fragment follow each other (`objstore.node.claims`); different fragments never wait for each other.
-What a read returns is not verified: the reader does that (INV-10).
+Their bytes are read in `objstore.node.reads`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
@@ -20,7 +19,6 @@ from typing import NamedTuple, TypeVar
 from objstore.codec.envelope import EnvelopeHeader, fragment_of, shape_of
 from objstore.model import limits
 from objstore.model.errors import Corrupt, InvalidRequest, NotFound, ObjstoreError
-from objstore.model.filepart import FilePart
 from objstore.model.manifest import FragmentId
 from objstore.node import index
 from objstore.node.budget import PayloadBudget
@@ -35,16 +33,14 @@ from objstore.node.stored import AS_IT_IS, READ_BYTES, Damage, How, find_damage
 from objstore.node.toll import Toll
 from objstore.node.trimming import TrimFence
 from objstore.node.volumes import Extent, Volumes, is_beyond, volume_path
-from objstore.ports import KV, Buffer, Clock, Payload, Write
+from objstore.ports import KV, Buffer, Clock, Write
 from objstore.wire.messages import (
     FragDelete,
     FragErase,
-    FragHead,
     FragList,
     FragListed,
     FragLocate,
     FragLocated,
-    FragRead,
     FragVerify,
     Ok,
     Reply,
@@ -53,6 +49,7 @@ from objstore.wire.messages import (
 logger = logging.getLogger(__name__)
 
 INLINE_IO_MAX = 64 * limits.KIB  # below, a read or write of the page cache is cheaper than a thread
+WRITES_MAX = 2  # that wait for the disk at a time: commits need threads too
 DELETE_BATCH = 512
 LOST_BATCH = 512
 
@@ -92,6 +89,7 @@ class FragmentStore:
         self._trims = TrimFence(kv, commits)
         self.claims = Claims()
         self.space = space
+        self._writing = asyncio.Semaphore(WRITES_MAX)
         self.toll = Toll()
         self.budget = PayloadBudget()
         self.partitions = partitions
@@ -131,14 +129,15 @@ class FragmentStore:
         if partition >= self.partitions:
             raise InvalidRequest(f"partition {partition} does not exist: this cluster has {self.partitions}")
         if fragment and (home := index.partition_of(fragment, self.partitions)) != partition:
-            raise InvalidRequest(f"{_name(fragment)} belongs to partition {home}, the request says {partition}")
+            raise InvalidRequest(f"{name_of(fragment)} belongs to partition {home}, the request says {partition}")
 
     def check_header(self, header: EnvelopeHeader, header_length: int, fragment: bytes, length: int) -> None:
         """The envelope is what the request says it is, and as long as its own header says."""
         if header.cluster_id != self._cluster_id:
             raise Corrupt(f"the envelope belongs to cluster {header.cluster_id}, this node to {self._cluster_id}")
         if fragment_of(header).pack() != fragment:
-            raise Corrupt(f"the envelope holds {_name(fragment_of(header).pack())}, the request says {_name(fragment)}")
+            held = name_of(fragment_of(header).pack())
+            raise Corrupt(f"the envelope holds {held}, the request says {name_of(fragment)}")
         expected = header_length + shape_of(header).body_length(header.shard)
         if expected != length:
             raise Corrupt(f"the envelope should have {expected} bytes by its header, but {length} were announced")
@@ -162,7 +161,7 @@ class FragmentStore:
         old = before.held
         writes: list[Write] = []
         if old is not None and before.damage is not None:
-            logger.error("%s was %s (%s) and is replaced", _name(fragment), *before.damage)
+            logger.error("%s was %s (%s) and is replaced", name_of(fragment), *before.damage)
             writes += index.quarantining(fragment, old, before.damage.text, self._clock.wall_ms())
         elif old is not None:
             writes += index.removing(fragment, old)
@@ -202,64 +201,22 @@ class FragmentStore:
         """The commit that `add` has just queued writes it: a thread of its own would cost more."""
         self._volumes.write_later(extent, data)
 
-    async def write(self, extent: Extent, data: Buffer, offset: int, check: Callable[[], None]) -> None:
-        """Verify with `check`, then write into the extent; off the loop when it is large."""
+    async def write(self, extent: Extent, pieces: Sequence[Buffer], offset: int, check: Callable[[], None]) -> None:
+        """Verify with `check`, then write into the extent, as `File.write_direct` does: to find memory in the page
+        cache takes many times the CPU of the write, for bytes that have to go to the disk at once anyway."""
         try:
             file = self._volumes.file(extent.volume)
 
             def job() -> None:
                 check()
-                file.pwrite(data, extent.offset + offset)
-                if len(data) >= INLINE_IO_MAX:  # else the disk rests until the commit, and then everybody waits for it
-                    file.write_out(extent.offset + offset, len(data))
+                file.write_direct(pieces, extent.offset + offset)
 
-            await on_disk(len(data), job)
+            async with self._writing:
+                await asyncio.get_running_loop().run_in_executor(None, job)
         except OSError as error:
             raise self._commits.failed(error) from error
 
-    # --- reading -------------------------------------------------------------------------------------------
-
-    async def head(self, request: FragHead, payload: Buffer) -> _Answer:
-        held = self._find(request.fragment)
-        return Ok(), await self._read(request.fragment, held, 0, held.header_length)
-
-    def lend(self, request: FragRead, payload: Buffer) -> tuple[Reply, Payload] | None:
-        """What is in memory, to be sent as it lies there. None: it has to be read."""
-        if request.length < INLINE_IO_MAX:
-            return None
-        held, start = self._asked_for(request)
-        part = self._part(held, start, request.length)
-        return (Ok(), part) if part and part.is_cached() else None
-
-    async def read(self, request: FragRead, payload: Buffer) -> tuple[Reply, Payload]:
-        held, start = self._asked_for(request)
-        if request.length < INLINE_IO_MAX:
-            return Ok(), await self._read(request.fragment, held, start, request.length)
-        async with self.budget.hold(request.length):
-            if part := self._part(held, start, request.length):
-                with contextlib.suppress(OSError):  # `_read` will say it
-                    if await on_disk(part.length, part.cache):
-                        return Ok(), part
-            return Ok(), await self._read(request.fragment, held, start, request.length)
-
-    def _part(self, held: Held, start: int, length: int) -> FilePart | None:
-        """Where it lies; None: its volume is gone."""
-        try:
-            return FilePart(self._volumes.file(held.extent.volume), held.extent.offset + start, length)
-        except OSError:
-            return None
-
-    def _asked_for(self, request: FragRead) -> tuple[Held, int]:
-        """The fragment, and where in its envelope the bytes begin."""
-        held = self._find(request.fragment)
-        body = held.extent.length - held.header_length
-        if request.offset + request.length > body:
-            raise InvalidRequest(
-                f"bytes {request.offset}+{request.length} of {_name(request.fragment)} do not exist: it has {body}"
-            )
-        if request.length > limits.RPC_PAYLOAD_BYTES_MAX:
-            raise InvalidRequest(f"one read has at most {limits.RPC_PAYLOAD_BYTES_MAX} bytes, not {request.length}")
-        return held, held.header_length + request.offset
+    # --- looking -------------------------------------------------------------------------------------------
 
     async def locate(self, request: FragLocate, payload: Buffer) -> _Answer:
         if request.segment >= 1 << 32:
@@ -288,34 +245,22 @@ class FragmentStore:
     async def check(self, fragment: bytes) -> None:
         """Read it back. Raises Corrupt if it is damaged, and then it is in quarantine; NotFound if it is not here."""
         if damage := await self.inspect(fragment):
-            raise Corrupt(f"{_name(fragment)} was damaged on the disk and is now in quarantine: {damage.text}")
+            raise Corrupt(f"{name_of(fragment)} was damaged on the disk and is now in quarantine: {damage.text}")
 
     async def inspect(self, fragment: bytes, how: How = AS_IT_IS) -> Damage | None:
         """Read it back. What is found damaged is in quarantine on return. Raises NotFound if it is not here."""
         async with self.budget.hold(READ_BYTES), self.claims.hold(fragment) as claim:
-            held = self._find(fragment)
+            held = self.find(fragment)
             damage = await self._damage(fragment, held, how)
             if damage is not None:
                 await self._quarantine(fragment, held, damage, claim)
             return damage
 
-    def _find(self, fragment: bytes) -> Held:
+    def find(self, fragment: bytes) -> Held:
         held = self._rows.find(fragment)
         if held is None:
-            raise NotFound(f"{_name(fragment)} is not on this node")
+            raise NotFound(f"{name_of(fragment)} is not on this node")
         return held
-
-    async def _read(self, fragment: bytes, held: Held, offset: int, length: int) -> bytes:
-        try:
-            file = self._volumes.file(held.extent.volume)
-            data = await on_disk(length, lambda: file.pread(length, held.extent.offset + offset))
-        except OSError as error:
-            if error.errno in SHORTAGES:
-                raise shortage(error) from error
-            raise Corrupt(f"{_name(fragment)} cannot be read from the disk: {error}") from error
-        if len(data) != length:
-            raise Corrupt(f"{_name(fragment)} is cut short on the disk: {len(data)} of {length} bytes were read")
-        return data
 
     async def _damage(self, fragment: bytes, held: Held, how: How = AS_IT_IS) -> Damage | None:
         """Why the stored envelope is not what it should be; None: it is sound."""
@@ -381,7 +326,7 @@ class FragmentStore:
             await asyncio.wait(given_back)
 
     async def _quarantine(self, fragment: bytes, held: Held, damage: Damage, claim: Claim) -> None:
-        logger.error("%s is %s and goes to quarantine: %s", _name(fragment), damage.kind, damage.text)
+        logger.error("%s is %s and goes to quarantine: %s", name_of(fragment), damage.kind, damage.text)
         now_ms = self._clock.wall_ms()
 
         def settled(error: ObjstoreError | None) -> None:
@@ -487,6 +432,6 @@ async def on_disk(length: int, job: Callable[[], T]) -> T:
     return await asyncio.get_running_loop().run_in_executor(None, job)
 
 
-def _name(fragment: bytes) -> str:
+def name_of(fragment: bytes) -> str:
     blob, segment, shard = FragmentId.unpack(fragment)
     return f"fragment {blob.hex()} segment {segment} shard {shard}"

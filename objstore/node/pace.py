@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final, ParamSpec, TypeVar
 
 QUICK_S: Final = 0.003  # others may wait for the loop so long
@@ -35,13 +36,15 @@ class Pace:
         """It began then, by `now`, and has just ended."""
         self._usual_s += (self.now() - began - self._usual_s) * _WEIGHT
 
+    def timed(self, work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        """Its result, from whichever thread this is."""
+        began = self.now()
+        try:
+            return work(*args, **kwargs)
+        finally:  # a disk takes longest for what it cannot read
+            self.note(began)
+
     async def run(self, work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
         """Its result, from the event loop or from a thread."""
-
-        def timed() -> _T:
-            began = self.now()
-            result = work(*args, **kwargs)
-            self.note(began)
-            return result
-
+        timed = partial(self.timed, work, *args, **kwargs)
         return timed() if self.is_quick else await asyncio.get_running_loop().run_in_executor(None, timed)

@@ -17,6 +17,7 @@ from objstore.node.journal import Journal
 from objstore.node.journal_format import Indexed
 from objstore.node.lost import LostRecords
 from objstore.node.pace import Pace
+from objstore.node.reads import Reads
 from objstore.node.registers import RegisterStore
 from objstore.node.sealed import SealedKV
 from objstore.node.space import Room, Space
@@ -38,6 +39,7 @@ class Parts(NamedTuple):
     commits: GroupCommit
     registers: RegisterStore
     fragments: FragmentStore
+    reads: Reads
     lost: LostRecords
     compactor: Compactor
     demand: Demand
@@ -57,10 +59,10 @@ def recover(
     volumes: Volumes,
     commits: GroupCommit,
     room: Room,
-    paging: Pace,
+    quick_s: float,
     life: int,
 ) -> Parts:
-    """Blocking, once, at start. `paging`: of reading pages of registers. `life`: a large random number."""
+    """Blocking, once, at start. `quick_s`: see `Pace`. `life`: a large random number."""
     partitions = 1 << found.partition_bits
     lost = LostRecords(disk, found.cluster_id, found.node_id, partitions)
     space = Space(
@@ -72,8 +74,9 @@ def recover(
         room,
         commits.failed,
     )
-    registers = RegisterStore(kv, commits, space, partitions, paging, Changed(life))
+    registers = RegisterStore(kv, commits, space, partitions, Pace(quick_s, clock.monotonic), Changed(life))
     fragments = FragmentStore(kv, volumes, commits, space, clock, found.cluster_id, partitions, life)
+    reads = Reads(fragments, volumes, Pace(quick_s, clock.monotonic))
     ahead = records.recover(kv)
     if ahead:
         indexed = [write for record in ahead if isinstance(record, Indexed) for write in record.writes]
@@ -84,4 +87,6 @@ def recover(
     compactor = Compactor(
         kv, records, commits, lambda: registers.live_bytes, lambda: is_at_least(space.level(), "full")
     )
-    return Parts(found.node_id, kv, volumes, records, space, commits, registers, fragments, lost, compactor, Demand())
+    return Parts(
+        found.node_id, kv, volumes, records, space, commits, registers, fragments, reads, lost, compactor, Demand()
+    )

@@ -93,7 +93,7 @@ class Puts:
         request, payload = arrival.request, arrival.payload
         extent = self._store.reserve(len(payload), backfill=request.backfill)
         try:
-            await self._store.write(extent, payload, 0, arrival.verify)
+            await self._store.write(extent, [payload], 0, arrival.verify)
             done = self._store.add(request.fragment, arrival.held_in(extent), before, claim)
         except BaseException:
             self._store.abandon(extent)

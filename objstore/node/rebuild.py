@@ -22,8 +22,8 @@ from objstore.model.errors import Corrupt, Fatal
 from objstore.node import index, salvage
 from objstore.node.index import Held
 from objstore.node.stored import check_body
-from objstore.node.volumes import BLOCK, FOLDER, Extent, padded, volume_numbers, volume_path
-from objstore.ports import KV, Disk, File, Write
+from objstore.node.volumes import FOLDER, Extent, volume_numbers, volume_path
+from objstore.ports import BLOCK, KV, Disk, File, Write, padded
 
 logger = logging.getLogger(__name__)
 

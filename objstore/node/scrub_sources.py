@@ -27,8 +27,8 @@ from objstore.node.journal import Journal
 from objstore.node.journal_format import HEADER_BYTES
 from objstore.node.scrub import Step
 from objstore.node.stored import How
-from objstore.node.volumes import BLOCK, Volumes, padded
-from objstore.ports import KV
+from objstore.node.volumes import Volumes
+from objstore.ports import BLOCK, KV, padded
 
 logger = logging.getLogger(__name__)
 

@@ -113,9 +113,8 @@ async def open_node(
         volumes = Volumes(disk, volume_bytes=volume_bytes)
         commits = GroupCommit(kv, volumes, records, ending, Pace(quick_s, clock.monotonic))
         room = Room(capacity_bytes, reserve_bytes, thresholds or Thresholds())
-        paging = Pace(quick_s, clock.monotonic)
         life = int.from_bytes(random.bytes(7), "big")
-        return recover_parts(found, disk, kv, clock, records, volumes, commits, room, paging, life)
+        return recover_parts(found, disk, kv, clock, records, volumes, commits, room, quick_s, life)
 
     try:
         parts = await loop.run_in_executor(None, recover)
@@ -217,7 +216,7 @@ class NodeService:
             msg.RegPages: registers.vouch,
             msg.RegChanges: registers.tell_changes,
             msg.RegLook: registers.look,
-            msg.FragRead: fragments.lend,
+            msg.FragRead: parts.reads.begin,
             msg.FragPut: self._take_small,
             msg.FragChanges: fragments.changes.tell,
         }
@@ -239,8 +238,8 @@ class NodeService:
             msg.FragWrite: streams.write,
             msg.FragCommit: streams.commit,
             msg.FragAbort: streams.abort,
-            msg.FragHead: fragments.head,
-            msg.FragRead: fragments.read,
+            msg.FragHead: parts.reads.head,
+            msg.FragRead: parts.reads.read,
             msg.FragLocate: fragments.locate,
             msg.FragList: fragments.list,
             msg.FragVerify: fragments.verify,

@@ -24,8 +24,8 @@ from typing import NamedTuple
 from objstore.model.cluster import LEVELS, Level, is_at_least
 from objstore.model.errors import InsufficientStorage, ObjstoreError
 from objstore.model.limits import MIB
-from objstore.node.volumes import Volumes, padded
-from objstore.ports import KV, Clock, Disk
+from objstore.node.volumes import Volumes
+from objstore.ports import KV, Clock, Disk, padded
 
 _FRESH_S = 0.25
 _PLENTY_BYTES = 64 * MIB  # beyond the reserve: more than is written meanwhile

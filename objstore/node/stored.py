@@ -1,8 +1,7 @@
 """Checking an envelope where it lies: read in whole cells, compared with its checksums and with its name.
 
-Blocking; run in an executor. What it reads may come from the page cache, unless `fresh` is asked for: then the range
-is dropped from the cache before (`File.uncache`, which is advice), and after unless it was there, so that reading
-everything once leaves in the cache what clients read, and nothing else.
+Blocking; run in an executor. It reads from the medium, so that reading everything once leaves in the page cache what
+clients read, and nothing else. What is in that cache it reads there, as clients get it, unless `fresh` is asked for.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from typing import Literal, NamedTuple
 from objstore.codec.envelope import CHECKSUM, BodyVerifier, EnvelopeHeader, decode_header, fragment_of, shape_of
 from objstore.model import limits
 from objstore.model.errors import Corrupt
-from objstore.node.volumes import Extent, padded
-from objstore.ports import File
+from objstore.node.volumes import Extent
+from objstore.ports import Buffer, File
 
 READ_BYTES = limits.MIB  # at a time, in whole cells
 
@@ -40,26 +39,11 @@ def find_damage(
     file: File, extent: Extent, header_length: int, fragment: bytes, cluster_id: str, how: How
 ) -> Damage | None:
     """None: it is sound. OSError when the medium does not even answer."""
-    if not how.fresh:
-        return _find(file, extent, header_length, fragment, cluster_id, how.body)
-    span_used = extent.length if how.body else header_length
-    span = padded(span_used)
-    was_cached = file.is_cached(1, extent.offset + span_used - 1)
-    file.uncache(extent.offset, span)
-    try:
-        return _find(file, extent, header_length, fragment, cluster_id, how.body)
-    finally:
-        if not was_cached:
-            file.uncache(extent.offset, span)
-
-
-def _find(
-    file: File, extent: Extent, header_length: int, fragment: bytes, cluster_id: str, body: bool
-) -> Damage | None:
     if (size := file.size()) < extent.offset + extent.length:
         text = f"it is cut short on the disk: its volume ends at {size}, it at {extent.offset + extent.length}"
         return Damage("missing", text)
-    raw = file.pread(header_length, extent.offset)
+    read = file.pread if not how.fresh and file.is_cached(extent.length, extent.offset) else file.read_direct
+    raw = read(header_length, extent.offset)
     if not any(raw):
         return Damage("missing", "there is a hole in its place")
     try:
@@ -68,14 +52,14 @@ def _find(
             return Damage("misplaced", "another envelope lies in its place")
         if length != header_length or length + shape_of(header).body_length(header.shard) != extent.length:
             return Damage("corrupt", "its length is not the one in the index")
-        if body:
-            check_body(file.pread, extent.offset + length, header)
+        if how.body:
+            check_body(read, extent.offset + length, header)
     except Corrupt as error:
         return Damage("corrupt", str(error))
     return None
 
 
-def check_body(read: Callable[[int, int], bytes], offset: int, header: EnvelopeHeader) -> None:
+def check_body(read: Callable[[int, int], Buffer], offset: int, header: EnvelopeHeader) -> None:
     """Verify the sealed cells that begin at `offset` of a file; `read(length, offset)` gives its bytes."""
     verifier = BodyVerifier(header)
     rest = shape_of(header).body_length(header.shard)

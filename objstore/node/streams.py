@@ -15,7 +15,7 @@ from objstore.model.errors import Corrupt, IncompleteBody, InvalidRequest, NotFo
 from objstore.node.fragments import FragmentStore
 from objstore.node.index import Held
 from objstore.node.volumes import Extent
-from objstore.ports import Buffer, Clock
+from objstore.ports import BLOCK, Buffer, Clock
 from objstore.wire.messages import FragAbort, FragCommit, FragOpen, FragOpened, FragWrite, Ok, Reply
 
 STREAMS_MAX = 4096
@@ -31,7 +31,8 @@ class _Stream:
     extent: Extent
     used_at: float
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)  # pieces in the order of their arrival
-    written: int = 0
+    written: int = 0  # bytes that were taken,
+    tail: bytes = b""  # ... the last of which are not in the volume yet; they begin at the border of a block
     header_length: int = 0
     created_ms: int = 0
     verifier: BodyVerifier | None = None
@@ -70,16 +71,27 @@ class Streams:
                     raise InvalidRequest(f"the stream was opened for {stream.extent.length} bytes, this is more")
                 if stream.verifier is None:
                     self._take_header(stream, payload)
-                    await self._store.write(stream.extent, payload, request.offset, lambda: None)
+                    stream.tail = bytes(payload)
                 else:
-                    verifier = stream.verifier
-                    await self._store.write(stream.extent, payload, request.offset, lambda: verifier.update(payload))
+                    await self._write_cells(stream, stream.verifier, payload)
             except BaseException:
                 self._end(request.stream)
                 raise
             stream.written += length
             stream.used_at = self._clock.monotonic()
         return Ok(), b""
+
+    async def _write_cells(self, stream: _Stream, verifier: BodyVerifier, cells: Buffer) -> None:
+        """No block is written twice: what does not fill one waits for the next piece, if one will come."""
+        start, end = stream.written - len(stream.tail), stream.written + len(cells)
+        waits = end % BLOCK if end < stream.extent.length else 0
+        if waits >= len(cells):
+            verifier.update(cells)
+            stream.tail += cells
+            return
+        now, later = memoryview(cells)[: len(cells) - waits], bytes(cells[len(cells) - waits :])
+        await self._store.write(stream.extent, [stream.tail, now], start, lambda: verifier.update(cells))
+        stream.tail = later
 
     async def commit(self, request: FragCommit, payload: Buffer) -> _Answer:
         stream = self._find(request.stream)

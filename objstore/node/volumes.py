@@ -29,14 +29,14 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from objstore.model.errors import InvalidRequest
-from objstore.model.limits import GIB
-from objstore.ports import Buffer, Disk, File
+from objstore.model.limits import GIB, KIB
+from objstore.ports import BLOCK, Buffer, Disk, File, padded
 
 logger = logging.getLogger(__name__)
 
 FOLDER = "volumes"
-BLOCK = 4096
 VOLUME_BYTES = GIB
+DIRECT_BYTES_MIN = 256 * KIB  # of an envelope that is written and read past the page cache
 FILES_MAX = 512  # open at once; the rest are opened when they are read
 
 
@@ -44,10 +44,6 @@ class Extent(NamedTuple):
     volume: int
     offset: int  # multiple of BLOCK
     length: int  # bytes in use; it occupies `padded(length)`
-
-
-def padded(length: int) -> int:
-    return -(-length // BLOCK) * BLOCK
 
 
 def volume_path(number: int) -> str:
@@ -249,8 +245,7 @@ class Volumes:
             if volume.poisoned:
                 raise OSError(errno.ENOSPC, "an earlier sync of this volume ran out of space, or its file was cut")
             try:
-                for extent, data in waiting:
-                    file.pwrite(data, extent.offset)
+                _write(file, waiting)
                 file.sync()
                 if not volume.named:
                     self._disk.sync_dir(FOLDER)
@@ -305,6 +300,22 @@ class Volumes:
                 del self._files[number]
                 if len(self._files) <= self._files_max:
                     return
+
+
+def _write(file: File, waiting: Iterable[tuple[Extent, Buffer]]) -> None:
+    """Each direct write waits for the medium, so neighbours go together."""
+    runs: list[tuple[int, list[Buffer]]] = []
+    end = -1
+    for extent, data in waiting:
+        if len(data) < DIRECT_BYTES_MIN:
+            file.pwrite(data, extent.offset)
+            continue
+        if extent.offset != end:
+            runs.append((extent.offset, []))
+        runs[-1][1].extend((data, bytes(-len(data) % BLOCK)))
+        end = extent.offset + padded(len(data))
+    for offset, pieces in runs:
+        file.write_direct(pieces, offset)
 
 
 class _Gaps:

@@ -11,22 +11,29 @@ reply that comes after its call has ended is dropped, and the connection goes on
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import logging
 import os
 import socket
 from functools import partial
 from typing import Final
 
+from objstore.model.buffers import fresh_buffer
 from objstore.model.errors import CODES, DeadlineExceeded, ObjstoreError, Overloaded, Unreachable
 from objstore.model.limits import CONNECT_TIMEOUT_S
-from objstore.ports import Told
+from objstore.ports import BLOCK, Told
+from objstore.rpc import arena
 from objstore.rpc.link import Link, keep_freed_blocks
 from objstore.rpc.sockets import connect_locally, split_address
 from objstore.wire.connection import NONCE_BYTES, Connection, Established, Event, NotUnderstood, ReplyReceived, Side
 from objstore.wire.frames import Buffer
-from objstore.wire.messages import ErrorReply, Reply, Request
+from objstore.wire.messages import ErrorReply, InRoom, Named, Ok, Reply, Request, Shared
 
 CALLS_MAX: Final = 16_384  # waiting on one connection
 _TIMER_SLACK_S: Final = 0.001  # timers of some loops fire up to a millisecond early
+_OFFER_S: Final = 60.0  # nobody waits for it
+
+logger = logging.getLogger(__name__)
 
 _Answer = tuple[Reply, bytes | memoryview]
 
@@ -85,6 +92,11 @@ class TcpTransport:
         except ObjstoreError as error:
             told(error, b"")
 
+    def buffer_for(self, address: str, length: int, offset: int) -> memoryview:
+        """See ports.Transport."""
+        link = self._links.get(address)
+        return (link.shared(length, offset % BLOCK) if link else None) or memoryview(fresh_buffer(length))
+
     def connected(self, address: str) -> bool:
         """Is there a live connection to this address now? (For displays: it may break before the next call.)"""
         return address in self._links
@@ -138,7 +150,7 @@ class TcpTransport:
         loop = asyncio.get_running_loop()
         host, port = split_address(address)
         connection = Connection(Side.CLIENT, self._secret, self.cluster_id, os.urandom(NONCE_BYTES))
-        link = _ClientLink(address, connection, self._links, self._calls_max)
+        link = _ClientLink(address, connection, self._links, self._calls_max, is_local=sock is not None)
         try:
             if sock is not None:
                 await loop.create_unix_connection(lambda: link, sock=sock)
@@ -154,7 +166,9 @@ class TcpTransport:
 class _ClientLink(Link):
     """A connection and the calls that wait on it. It is in `links` exactly while it can take calls."""
 
-    def __init__(self, address: str, connection: Connection, links: dict[str, _ClientLink], calls_max: int) -> None:
+    def __init__(
+        self, address: str, connection: Connection, links: dict[str, _ClientLink], calls_max: int, *, is_local: bool
+    ) -> None:
         super().__init__(connection)
         self.established: asyncio.Future[None] = self.loop.create_future()
         self._address = address
@@ -164,6 +178,43 @@ class _ClientLink(Link):
         self._last_id = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
+        self._may_offer = is_local and arena.IS_POSSIBLE  # once, when there is first a use for it
+        self._arena: arena.Arena | None = None  # that the server has
+        self._lent: dict[int, memoryview] = {}  # by request id: places in it that the server may be using (INV-31)
+
+    def shared(self, length: int, lead: int = 0) -> memoryview | None:
+        """As `Arena.take`; None also where that is not worth it, or not to be had yet."""
+        if length < arena.BYTES_MIN:
+            return None
+        if self._may_offer:
+            self._may_offer = False
+            with contextlib.suppress(OSError):
+                self._offer(arena.Arena())
+        return self._arena.take(length, lead) if self._arena else None
+
+    def _offer(self, memory: arena.Arena) -> None:
+        def told(reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
+            if isinstance(reply, Ok):
+                self._arena = memory
+                return
+            memory.close()
+            if self.lost is None:
+                logger.info("%s shares no memory with this process, which costs some CPU: %s", self._address, reply)
+
+        try:
+            self.send(memory.offer, b"", self.loop.time() + _OFFER_S, told)
+        except ObjstoreError as error:
+            told(error, b"")
+
+    def _place_for(self, request: Named, payload: Buffer) -> memoryview | None:
+        """In the arena: the payload, or room for the answer."""
+        if request.answer_bytes:
+            return self.shared(request.answer_bytes + 2 * BLOCK) if request.answer_bytes >= arena.BYTES_MIN else None
+        if self._arena is not None and payload and self._arena.offset_of(payload) is not None:
+            return memoryview(payload)
+        if (place := self.shared(len(payload))) is not None:
+            place[:] = payload
+        return place
 
     def start(self, request: Request, payload: Buffer, deadline: float) -> asyncio.Future[_Answer]:
         """Queue a request; the future ends with its answer. It is not sent any more if the future ended before."""
@@ -184,8 +235,15 @@ class _ClientLink(Link):
             raise Unreachable(f"{self._address}: {self.lost}")
         if len(self._calls) >= self._calls_max:
             raise Overloaded(f"{self._address}: {self._calls_max} calls are waiting already; try again later")
+        place = self._place_for(request, payload) if type(request) is Named and request.sealed else None
         self._last_id += 1
-        frame = self.connection.send_request(self._last_id, request, payload)
+        if place is None:
+            frame = self.connection.send_request(self._last_id, request, payload)
+        else:
+            assert self._arena is not None and isinstance(request, Named)
+            shared = Shared(request, self._arena.offset_of(place) or 0, len(place))
+            frame = self.connection.send_request(self._last_id, shared)
+            self._lent[self._last_id], owner = place, None  # sent in any case: only its answer gives the place back
         self._calls[self._last_id] = (told, deadline)
         if deadline < self._timer_at:
             self._set_timer(deadline)
@@ -194,9 +252,11 @@ class _ClientLink(Link):
     def received(self, event: Event) -> None:
         if isinstance(event, ReplyReceived):
             told, _ = self._calls.pop(event.id, _NOBODY)
-            reply = event.reply
+            reply, place = event.reply, self._lent.pop(event.id, None)
             if isinstance(reply, ErrorReply):
                 told(CODES.get(reply.code, ObjstoreError)(reply.text), b"")
+            elif place is not None and isinstance(reply, InRoom):
+                told(Ok(), place[reply.offset : reply.offset + reply.length])
             else:
                 told(reply, event.payload)
         elif isinstance(event, Established):
@@ -205,6 +265,7 @@ class _ClientLink(Link):
         else:
             assert isinstance(event, NotUnderstood)
             told, _ = self._calls.pop(event.id, _NOBODY)
+            self._lent.pop(event.id, None)
             told(Unreachable(f"{self._address}: the answer is {event.reason}"), b"")
 
     def on_lost(self, reason: str) -> None:
@@ -212,6 +273,9 @@ class _ClientLink(Link):
             del self._links[self._address]
         if self._timer is not None:
             self._timer.cancel()
+        if self._arena is not None:
+            self._arena.close()
+        self._arena, self._lent = None, {}
         if not self.established.done():
             self.established.set_exception(Unreachable(f"{self._address}: {reason}"))
             self.established.exception()  # nobody may be waiting for it

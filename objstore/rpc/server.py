@@ -13,26 +13,29 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import socket
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from objstore.model.errors import CODES, ConfigError, ObjstoreError, Unreachable
+from objstore.model.errors import CODES, ConfigError, InvalidRequest, ObjstoreError, Unreachable
 from objstore.model.limits import MIB
 from objstore.ports import Later, Payload, Service
+from objstore.rpc.arena import IS_POSSIBLE, Attached
 from objstore.rpc.link import Link, keep_freed_blocks
-from objstore.rpc.sockets import join_address, listen_locally
+from objstore.rpc.sockets import join_address, listen_locally, peer_of
 from objstore.wire.connection import NONCE_BYTES, Connection, Established, Event, NotUnderstood, RequestReceived, Side
 from objstore.wire.frames import Buffer
-from objstore.wire.messages import ErrorReply, Named, Reply
+from objstore.wire.messages import ErrorReply, InRoom, Named, Ok, Reply, Share, Shared
 
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 CLOSE_GRACE_S: Final = 1.0
 COMPLAINT_S: Final = 60.0  # between two lines in the log about the same
 _COMPLAINTS_MAX: Final = 256
 _ERROR_TEXT_MAX: Final = 4000
+_OF_ARENA: Final = (Share, Shared)
 _STOPPING: Final = "this process is stopping and did nothing of the request"
 
 logger = logging.getLogger(__name__)
@@ -57,7 +60,7 @@ class Complaints:
 
 
 @dataclass(slots=True)
-class _Shared:
+class _Common:
     """What the connections of one server have in common."""
 
     service: Service
@@ -87,11 +90,11 @@ async def serve(
     handshake_timeout_s: float = HANDSHAKE_TIMEOUT_S,
 ) -> Server:
     """Listen and answer until `close`. Port 0: any free one, see `Server.address`."""
-    shared = _Shared(service, secret, cluster_id, in_flight_max, bytes_max, connections_max, handshake_timeout_s)
+    common = _Common(service, secret, cluster_id, in_flight_max, bytes_max, connections_max, handshake_timeout_s)
     keep_freed_blocks()
     loop = asyncio.get_running_loop()
     try:
-        listener = await loop.create_server(lambda: _ServerLink(shared), host, port)
+        listener = await loop.create_server(lambda: _ServerLink(common), host, port)
     except OSError as error:
         raise ConfigError(
             f"cannot listen on {join_address(host, port)} ({error.strerror or error}): "
@@ -100,33 +103,33 @@ async def serve(
     address = join_address(host, listener.sockets[0].getsockname()[1])
     listeners = [listener]
     if (sock := listen_locally(address)) is not None:
-        listeners.append(await loop.create_unix_server(lambda: _ServerLink(shared), sock=sock))
-    return Server(listeners, shared, address)
+        listeners.append(await loop.create_unix_server(lambda: _ServerLink(common), sock=sock))
+    return Server(listeners, common, address)
 
 
 class Server:
     """A listening server. `address` is host:port with the port that was really bound."""
 
-    def __init__(self, listeners: list[asyncio.Server], shared: _Shared, address: str) -> None:
+    def __init__(self, listeners: list[asyncio.Server], common: _Common, address: str) -> None:
         self._listeners = listeners
-        self._shared = shared
+        self._common = common
         self.address = address
 
     @property
     def connections(self) -> int:
-        return len(self._shared.links)
+        return len(self._common.links)
 
     async def close(self, grace_s: float = CLOSE_GRACE_S) -> None:
         """Refuse what is new, give requests at work `grace_s` to answer, then cancel them and hang up."""
         for listener in self._listeners:
             listener.close()
-        self._shared.closing = True
-        links = list(self._shared.links)
+        self._common.closing = True
+        links = list(self._common.links)
         for link in links:
             link.stop()
-        if self._shared.tasks:
-            await asyncio.wait(list(self._shared.tasks.values()), timeout=grace_s)
-        cut = list(self._shared.tasks.values())
+        if self._common.tasks:
+            await asyncio.wait(list(self._common.tasks.values()), timeout=grace_s)
+        cut = list(self._common.tasks.values())
         for task in cut:
             task.cancel()
         await asyncio.gather(*cut, return_exceptions=True)
@@ -142,18 +145,19 @@ class Server:
 
 
 class _ServerLink(Link):
-    def __init__(self, shared: _Shared) -> None:
-        super().__init__(Connection(Side.SERVER, shared.secret, shared.cluster_id, os.urandom(NONCE_BYTES)))
-        self._shared = shared
+    def __init__(self, common: _Common) -> None:
+        super().__init__(Connection(Side.SERVER, common.secret, common.cluster_id, os.urandom(NONCE_BYTES)))
+        self._common = common
         self._backlog: deque[RequestReceived] = deque()  # received before reading could be stopped
         self._running = 0
         self._running_bytes = 0  # of payloads of running requests
         self._reading = True
         self._hanging_up = False
+        self._arena: Attached | None = None
         self._handshake_timer: asyncio.TimerHandle | None = None
 
     def stop(self) -> None:
-        """Start no further request; `shared.closing` is set."""
+        """Start no further request; `common.closing` is set."""
         for event in self._backlog:
             self._refuse(event)
         self._backlog.clear()
@@ -166,24 +170,26 @@ class _ServerLink(Link):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        shared = self._shared
-        shared.links[self] = None
+        common = self._common
+        common.links[self] = None
         self._handshake_timer = self.loop.call_later(
-            shared.handshake_timeout_s, self.abort, "it did not introduce itself in time"
+            common.handshake_timeout_s, self.abort, "it did not introduce itself in time"
         )
-        if shared.closing:
+        if common.closing:
             self.abort("the server was closed")
-        elif len(shared.links) > shared.connections_max:
-            self.connection.refuse(f"too many connections (at most {shared.connections_max} at a time)")
+        elif len(common.links) > common.connections_max:
+            self.connection.refuse(f"too many connections (at most {common.connections_max} at a time)")
             self.fail("too many connections")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._shared.links.pop(self, None)
+        self._common.links.pop(self, None)
         super().connection_lost(exc)
 
     def received(self, event: Event) -> None:
         if isinstance(event, RequestReceived):
-            if self._shared.closing:
+            if isinstance(event.request, _OF_ARENA):
+                self._received_of_arena(event.id, event.request)
+            elif self._common.closing:
                 self._refuse(event)
             elif self._backlog or self._full():
                 self._backlog.append(event)
@@ -197,6 +203,38 @@ class _ServerLink(Link):
             assert isinstance(event, Established) and self._handshake_timer is not None
             self._handshake_timer.cancel()
 
+    def _received_of_arena(self, id: int, request: Share | Shared) -> None:
+        try:
+            if isinstance(request, Share):
+                self._attach(request)
+                self.enqueue(self.connection.send_reply(id, Ok()))
+            elif self._arena and (place := self._arena.view(request.offset, request.length)):
+                self.received(RequestReceived(id, request.request, place))
+            else:
+                raise InvalidRequest("the request names memory that this connection does not share")
+        except InvalidRequest as error:
+            self.enqueue(self._error_frame(id, InvalidRequest.__name__, str(error)))
+        self._throttle()
+
+    def _attach(self, offer: Share) -> None:
+        assert self.transport is not None
+        sock = self.transport.get_extra_info("socket")
+        if self._arena is not None or not IS_POSSIBLE or sock.family != socket.AF_UNIX:
+            raise InvalidRequest("memory is shared once, and by local connections only")
+        try:
+            self._arena = Attached(peer_of(sock)[0], offer)
+        except OSError as error:
+            raise InvalidRequest(f"its memory cannot be opened ({error})") from error
+
+    def _reply_frame(self, event: RequestReceived, reply: Reply, payload: Payload) -> Sequence[Payload]:
+        if self._arena is not None and (offset := self._arena.offset_of(payload)) is not None:
+            room = self._arena.offset_of(event.payload)
+            assert (
+                isinstance(reply, Ok) and room is not None and 0 <= offset - room <= len(event.payload) - len(payload)
+            )
+            return self.connection.send_reply(event.id, InRoom(offset - room, len(payload)))
+        return self.connection.send_reply(event.id, reply, payload, sealed=_may_seal(event))
+
     def flushed(self) -> None:
         if self._backlog or self.paused or not self._reading:
             self._pump()
@@ -207,17 +245,18 @@ class _ServerLink(Link):
     def fail(self, reason: str) -> None:
         assert self.transport is not None
         peer = self.transport.get_extra_info("peername")
-        self._shared.complaints.say(peer[0] if peer else "this machine", reason, self.loop.time())
+        self._common.complaints.say(peer[0] if peer else "this machine", reason, self.loop.time())
         super().fail(reason)
 
     def on_lost(self, reason: str) -> None:
         self._backlog.clear()
+        self._arena = None
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
 
     def _full(self) -> bool:
         return (
-            self._running >= self._shared.in_flight_max or self._running_bytes >= self._shared.bytes_max or self.paused
+            self._running >= self._common.in_flight_max or self._running_bytes >= self._common.bytes_max or self.paused
         )
 
     def _pump(self) -> None:
@@ -227,23 +266,23 @@ class _ServerLink(Link):
         self._throttle()
 
     def _start(self, event: RequestReceived) -> None:
-        shared = self._shared
+        common = self._common
         try:
-            begun = shared.service.begin(event.request, event.payload)
+            begun = common.service.begin(event.request, event.payload)
             if begun is not None and not isinstance(begun, Later):
-                self.enqueue(self.connection.send_reply(event.id, *begun, sealed=_may_seal(event)))
+                self.enqueue(self._reply_frame(event, *begun))
                 return
         except Exception as error:  # noqa: BLE001  as in `_answer`
             self.enqueue(self._failure(event, error))
             return
         self._running += 1
         self._running_bytes += len(event.payload)
-        shared.last_task += 1
-        number = shared.last_task
+        common.last_task += 1
+        number = common.last_task
         if begun is None:
-            shared.tasks[number] = self.loop.create_task(self._answer(number, event))
+            common.tasks[number] = self.loop.create_task(self._answer(number, event))
         else:
-            shared.tasks[number] = begun.done
+            common.tasks[number] = begun.done
             begun.done.add_done_callback(partial(self._settled, number, event, begun.answer))
         if self._full():
             self._throttle()
@@ -251,9 +290,9 @@ class _ServerLink(Link):
     def _settled(
         self, number: int, event: RequestReceived, answer: tuple[Reply, Buffer], done: asyncio.Future[None]
     ) -> None:
-        del self._shared.tasks[number]
+        del self._common.tasks[number]
         if done.cancelled():
-            if self._shared.closing:
+            if self._common.closing:
                 self._ended(event)
                 return
             error: BaseException | None = asyncio.CancelledError()
@@ -263,7 +302,7 @@ class _ServerLink(Link):
         self._reply(event, frame)
 
     def _throttle(self) -> None:
-        wanted = not (self.paused if self._shared.closing else self._backlog or self._full())
+        wanted = not (self.paused if self._common.closing else self._backlog or self._full())
         if wanted == self._reading or self.lost is not None:
             return
         assert self.transport is not None
@@ -281,17 +320,17 @@ class _ServerLink(Link):
 
     async def _answer(self, number: int, event: RequestReceived) -> None:
         try:
-            reply, payload = await self._shared.service.handle(event.request, event.payload)
-            frame = self.connection.send_reply(event.id, reply, payload, sealed=_may_seal(event))
+            reply, payload = await self._common.service.handle(event.request, event.payload)
+            frame = self._reply_frame(event, reply, payload)
         except asyncio.CancelledError as error:
-            if self._shared.closing:
+            if self._common.closing:
                 self._ended(event)
                 raise
             frame = self._failure(event, error)
         except Exception as error:  # noqa: BLE001  the root of the request: everything unforeseen is logged there
             frame = self._failure(event, error)
         finally:
-            del self._shared.tasks[number]
+            del self._common.tasks[number]
         self._reply(event, frame)
 
     def _reply(self, event: RequestReceived, frame: Sequence[Payload]) -> None:

@@ -70,7 +70,7 @@ def connect_locally(address: str) -> socket.socket | None:
     sock.setblocking(False)
     try:
         sock.connect(name)
-        _, owner, _ = _PEER.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
+        _, owner = peer_of(sock)
     except OSError:
         sock.close()
         return None
@@ -78,6 +78,12 @@ def connect_locally(address: str) -> socket.socket | None:
         sock.close()
         return None
     return sock
+
+
+def peer_of(sock: socket.socket) -> tuple[int, int]:
+    """Process and user at the other end of a local socket."""
+    pid, user, _ = _PEER.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
+    return pid, user
 
 
 def _local_name(address: str) -> str | None:

@@ -34,7 +34,8 @@ class FragOpened(Message, frozen=True):
 
 
 class FragWrite(Message, frozen=True):
-    """The next bytes of a stream (payload), in order: first the whole header alone, then whole sealed cells."""
+    """The next bytes of a stream (payload), in order: first the whole header alone, then whole sealed cells; none
+    at all say that more will come."""
 
     stream: Count
     offset: Count
@@ -59,6 +60,7 @@ class FragHead(Message, frozen=True):
 class FragRead(Message, frozen=True):
     """Bytes [offset, offset+length) of the sealed cells (offset 0 = first byte after the header) as payload of
     an Ok; NotFound when not held. Not verified here: the reader does (INV-10).
+    A writable payload is room in which the answer may be put, if that saves a copy.
     `backfill`: no client waits for it, a shard is made again or moved."""
 
     fragment: Fragment

@@ -23,7 +23,7 @@ from objstore.wire.coordination import (
     CoRevoke,
     CoWatch,
 )
-from objstore.wire.fields import Count, Message, Text
+from objstore.wire.fields import Count, Message, Path, Text
 from objstore.wire.fragments import (
     FragAbort,
     FragChanged,
@@ -108,6 +108,7 @@ __all__ = [
     "FragRead",
     "FragVerify",
     "FragWrite",
+    "InRoom",
     "MapFound",
     "MapRead",
     "Named",
@@ -147,6 +148,9 @@ __all__ = [
     "RegState",
     "Reply",
     "Request",
+    "Share",
+    "Shared",
+    "answer_bytes",
     "decode_reply",
     "decode_request",
     "encode_message",
@@ -180,11 +184,34 @@ class Pong(Message, frozen=True):
 
 class Named(Message, frozen=True):
     """A request for one node and no other: one that took over its address, with another disk and so with another
-    memory of promises, refuses it. `sealed`: see `is_sealed`."""
+    memory of promises, refuses it. `sealed`, `answer_bytes`: see `is_sealed`, `answer_bytes`."""
 
     node: Text
     request: bytes  # encode_message
     sealed: bool = False
+    answer_bytes: Count = 0
+
+
+class Share(Message, frozen=True):
+    """To the other end of a local connection: memory for `Shared` requests (objstore/rpc/arena.py). Ok: it has it."""
+
+    descriptor: Count
+    name: Path
+
+
+class Shared(Message, frozen=True):
+    """A request whose payload is at this place of that memory; of one with `answer_bytes` it is room for the answer."""
+
+    request: Named
+    offset: Count
+    length: Count
+
+
+class InRoom(Message, frozen=True):
+    """An Ok whose payload is at this place of the room that came with the request, counted from its beginning."""
+
+    offset: Count
+    length: Count
 
 
 class NodeStats(Message, frozen=True):
@@ -219,9 +246,13 @@ class MapFound(Message, frozen=True):
     """The payload is the encoded model.cluster.ClusterMap, or empty: the node has seen none since it was started."""
 
 
-Request: TypeAlias = Ping | Named | NodeStats | MapRead | RegisterRequest | FragmentRequest | CoordinatorRequest
+Request: TypeAlias = (
+    Ping | Named | Share | Shared | NodeStats | MapRead | RegisterRequest | FragmentRequest | CoordinatorRequest
+)
 
-Reply: TypeAlias = Ok | ErrorReply | Pong | NodeStatsReply | MapFound | RegisterReply | FragmentReply | CoordinatorReply
+Reply: TypeAlias = (
+    Ok | InRoom | ErrorReply | Pong | NodeStatsReply | MapFound | RegisterReply | FragmentReply | CoordinatorReply
+)
 
 _request_decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)
 _reply_decoder: msgspec.msgpack.Decoder[Reply] = msgspec.msgpack.Decoder(Reply)
@@ -236,6 +267,11 @@ def is_sealed(request: Request) -> bool:
     """Its payload, and that of its answer, is an envelope or a part of one: it has checksums of its own, which whoever
     takes it compares."""
     return request.sealed if isinstance(request, Named) else type(request) in _SEALED
+
+
+def answer_bytes(request: Request) -> int:
+    """How long the payload of its answer will be, where that is known; else 0."""
+    return request.length if type(request) is FragRead else 0
 
 
 decode_reply = _reply_decoder.decode

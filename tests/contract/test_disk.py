@@ -5,14 +5,16 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 from random import Random
 
 import pytest
 
 from objstore.adapters.disk import LocalDisk
+from objstore.model.buffers import aligned_buffer
 from objstore.model.errors import Fatal
-from objstore.ports import Disk
+from objstore.ports import BLOCK, Disk, padded
 from tests.sim.disk import SimDisk
 
 MIB = 1024 * 1024
@@ -86,14 +88,49 @@ def test_what_is_let_go_of_by_the_cache_is_still_what_was_written(disk: Disk) ->
     assert file.pread(20_000, 0) == b"x" * 10_000
 
 
-def test_what_is_written_out_early_is_what_was_written(disk: Disk) -> None:
-    file = disk.open("a", create=True)
-    file.pwrite(b"x" * 10_000, 0)
-    for offset, length in ((0, 10_000), (5000, 1), (8192, 1 << 40), (0, 0)):
-        file.write_out(offset, length)
-    file.pwrite(b"y", 5000)
-    file.sync()
-    assert file.pread(20_000, 0) == b"x" * 5000 + b"y" + b"x" * 4999
+@pytest.fixture(params=["direct", "not opened", "not done"])
+def directly(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some file systems do not know O_DIRECT; some disks have larger blocks than ours."""
+
+    def refuse(*arguments: object) -> int:
+        raise OSError(errno.EINVAL, "Invalid argument")
+
+    opened = os.open
+    if request.param == "not opened":
+        monkeypatch.setattr(os, "open", lambda *how: (refuse if how[1] & os.O_DIRECT else opened)(*how))
+    elif request.param == "not done":
+        monkeypatch.setattr(os, "pwritev", refuse)
+        monkeypatch.setattr(os, "preadv", refuse)
+
+
+@pytest.mark.usefixtures("directly")
+def test_what_is_written_directly_is_there_for_every_reader_and_spares_its_neighbours(disk: Disk) -> None:
+    """A piece lies as it will in the file, or not; what is behind it in memory stays out."""
+    random, file = Random(1), disk.open("a", create=True)
+    for before, length, skew in product((0, 1, BLOCK - 1, BLOCK + 5), (1, BLOCK - 1, BLOCK, 5 * BLOCK + 7), (0, 1)):
+        file.pwrite(b"x" * 10 * BLOCK, 0)
+        memory = aligned_buffer(8 * BLOCK, BLOCK)
+        memory[:] = random.randbytes(len(memory))
+        pieces = [
+            random.randbytes(before),
+            memory[before % BLOCK + skew :][:length],
+            memory[7 * BLOCK :][: skew * BLOCK],
+        ]
+        file.write_direct(pieces, BLOCK)
+        expected = (b"x" * BLOCK + b"".join(pieces).ljust(padded(sum(map(len, pieces))), b"\0")).ljust(10 * BLOCK, b"x")
+        assert file.pread(11 * BLOCK, 0) == expected == file.read_direct(11 * BLOCK, 0)
+
+
+@pytest.mark.usefixtures("directly")
+@pytest.mark.parametrize("room_bytes", [0, BLOCK, 8 * BLOCK])
+def test_any_range_is_read_directly_as_it_is_otherwise(disk: Disk, room_bytes: int) -> None:
+    data, file = Random(2).randbytes(5 * BLOCK + 9), disk.open("a", create=True)
+    file.pwrite(data, 0)  # not on the medium yet
+    for offset, length in product((0, 1, BLOCK, 5 * BLOCK + 8, 9 * BLOCK), (1, BLOCK, 3 * BLOCK + 1, 6 * BLOCK)):
+        room = aligned_buffer(room_bytes, BLOCK) if room_bytes else None
+        assert file.read_direct(length, offset, room) == data[offset : offset + length]
+        place = memoryview(bytearray(length))
+        assert not file.read_cached(place, offset) or place == data[offset : offset + length]
 
 
 def test_what_a_file_does_not_have_is_not_in_memory(disk: Disk) -> None:

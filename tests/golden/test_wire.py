@@ -44,6 +44,7 @@ from objstore.wire.messages import (
     FragRead,
     FragVerify,
     FragWrite,
+    InRoom,
     MapFound,
     MapRead,
     Named,
@@ -83,6 +84,8 @@ from objstore.wire.messages import (
     RegState,
     Reply,
     Request,
+    Share,
+    Shared,
     decode_reply,
     decode_request,
     encode_message,
@@ -95,7 +98,9 @@ FRAGMENT = bytes(range(21))
 
 REQUESTS: list[Request] = [
     Ping(),
-    Named("0123456789abcdef", encode_message(Ping()), sealed=True),
+    Named("0123456789abcdef", encode_message(Ping()), sealed=True, answer_bytes=70000),
+    Share(17, "objstore-arena-0123456789abcdef"),
+    Shared(Named("0123456789abcdef", encode_message(Ping())), 1 << 22, 70000),
     RegRead(3, 8, KEY, with_data=False, marked=True),
     RegPrepare(3, 8, KEY, BALLOT, with_data=True),
     RegReserve(3, 8, BALLOT),
@@ -139,6 +144,7 @@ REQUESTS: list[Request] = [
 
 REPLIES: list[Reply] = [
     Ok(),
+    InRoom(300, 70000),
     ErrorReply("QuorumLost", "too few answers"),
     Pong("n1", "node", "0123456789abcdef", 1_700_000_000_000, 12_000, True),
     RegState(BALLOT, b"listing", b"state", BALLOT, True, 70000),

@@ -11,13 +11,12 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
-from objstore.ports import Buffer
+from objstore.ports import BLOCK, Buffer, padded
 
-BLOCK = 4096
 SECTOR = 512  # the unit that a power loss leaves whole
 
 
@@ -59,6 +58,26 @@ class SimFile:
         inode.unsynced.append((offset, raw))
         _apply(inode.live, offset, raw)
 
+    def write_direct(self, pieces: Sequence[Buffer], offset: int) -> None:
+        """What a power loss leaves of it is left to chance all the same: disks have caches."""
+        assert offset % BLOCK == 0
+        raw = b"".join(pieces)
+        self.pwrite(raw.ljust(padded(len(raw)), b"\0"), offset)
+        self._disk.direct += padded(len(raw))
+
+    def read_direct(self, length: int, offset: int, room: memoryview | None = None) -> Buffer:
+        self._disk.uncached += length
+        data, skip = self.pread(length, offset), offset % BLOCK
+        if room is None or len(room) < padded(skip + length):
+            return data
+        room[skip : skip + len(data)] = data
+        return room[skip : skip + len(data)]
+
+    def read_cached(self, place: memoryview, offset: int) -> bool:
+        if is_cached := self.is_cached(len(place), offset):
+            place[:] = self.pread(len(place), offset)
+        return is_cached
+
     def sync(self) -> None:
         inode = self._changed()
         if self._disk.fail_sync is not None:
@@ -75,9 +94,6 @@ class SimFile:
         freed = [block for block in whole if block in inode.blocks]
         inode.blocks.difference_update(freed)
         self._disk.give_back(len(freed) * BLOCK)
-
-    def write_out(self, offset: int, length: int) -> None:
-        self._disk.written_out += length  # what is on the medium before a sync is left to chance anyway
 
     def uncache(self, offset: int, length: int) -> None:
         self._disk.uncached += length
@@ -105,7 +121,7 @@ class SimDisk:
         self.used = 0
         self.boots = 0
         self.uncached = 0  # bytes that were to be read from the medium next
-        self.written_out = 0  # bytes that were to be on their way to it before a sync
+        self.direct = 0  # bytes that were written past the page cache
         self.fail_sync: OSError | None = None  # raised by every File.sync while set
         self.before_change: Callable[[], None] = _nothing  # called before anything that a crash could undo; may raise
         self._files: dict[str, _Inode] = {}

@@ -73,6 +73,9 @@ class Sending:
     def send(self, address: str, request: Request, payload: Buffer, *, timeout_s: float, told: Told) -> None:
         begin_telling(lambda: self.call(address, request, payload, timeout_s=timeout_s), told)
 
+    def buffer_for(self, address: str, length: int, offset: int) -> memoryview:
+        return memoryview(bytearray(b"\xa5") * length)  # what is left unfilled shows
+
 
 def begin_telling(call: Callable[[], Awaitable[tuple[Reply, bytes | memoryview]]], told: Told) -> None:
     task = asyncio.get_running_loop().create_task(_tell(call, told))

@@ -59,7 +59,7 @@ CANARIES = (
     Canary(
         "asked by address alone",
         PEERS,
-        (Edit("return Named(node, self._encoded, self._is_sealed)", "return request"),),
+        (Edit("return Named(node, *self._encoded)", "return request"),),
         "ambush amnesia",
         "a request does not say which node it is for: who lost its disk answers for the acceptor that had promised",
         limit=20,
@@ -162,8 +162,9 @@ CANARIES = (
         WINDOWS,
         (
             Edit(
-                "cell = memoryview(decoded[shard])[: shape.cell_length(shard, stripe)]",
-                "cell = memoryview(decoded[missing[0]])[: shape.cell_length(shard, stripe)]",
+                "        _seal_cells(fragment(shard), shape, stripes, window)\n",
+                "        window[:] = bytes(made[min(made)]).ljust(len(window))[: len(window)]\n"
+                "        _seal_cells(fragment(shard), shape, stripes, window)\n",
             ),
         ),
         "ambush rebuilt",

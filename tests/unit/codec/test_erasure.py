@@ -138,6 +138,14 @@ def test_a_cell_that_is_no_contiguous_buffer_is_refused_and_releases_the_others(
     first.append(0)
 
 
+@pytest.mark.parametrize("name", NAMES)
+def test_a_place_of_another_length_or_one_that_is_not_writable_is_refused(name: str) -> None:
+    for wrong in (bytearray(3), bytearray(5), bytes(4)):
+        with pytest.raises((ValueError, TypeError)):
+            get_codec(name, 2, 1).rebuild_into({0: b"abcd", 1: b"efgh"}, {2: memoryview(wrong)})
+        assert not any(wrong)
+
+
 def test_an_unknown_codec_or_code_is_refused_with_the_choices() -> None:
     with pytest.raises(InvalidRequest, match="isal, zfec"):
         get_codec("reed", 4, 2)

@@ -48,11 +48,11 @@ def test_what_a_socket_has_taken_outlives_it() -> None:
 
 
 @pytest.mark.parametrize("scarce", ["descriptors", "memory"])
-def test_they_stay_as_they_are_when_something_is_scarce(scarce: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_they_are_copied_when_something_is_scarce(scarce: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if scarce == "descriptors":
         monkeypatch.setattr(resource, "getrlimit", lambda _: (8, 8))
     else:
         monkeypatch.setattr(os, "writev", lambda descriptor, pieces: os.write(descriptor, pieces[0]))
     before = descriptors()
-    assert freeze(PIECES) is PIECES
+    assert freeze(PIECES) == [DATA]
     assert descriptors() <= before

@@ -3,17 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import random
+import weakref
+from array import array
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 
+from objstore.codec.windows import Outgoing
+from objstore.engine import writing
 from objstore.engine.peers import Peers
-from objstore.model.errors import ObjstoreError
+from objstore.model.errors import ObjstoreError, Overloaded
 from objstore.model.ids import NodeId
+from objstore.model.limits import MIB
 from objstore.model.manifest import BlobRef
 from objstore.node.service import _Handler
+from objstore.node.streams import IDLE_S
 from objstore.ports import Buffer, Payload
-from objstore.wire.messages import FragCommit, FragLocate, FragLocated, FragPut, Reply
+from objstore.wire.messages import FragCommit, FragLocate, FragLocated, FragPut, FragWrite, Reply
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.sim.runner import small_sizes
@@ -120,3 +129,88 @@ def test_a_slow_node_that_lives_keeps_its_shard(size: int) -> None:
             assert stored
 
     run(main, 4)
+
+
+def test_a_client_may_take_longer_for_a_window_than_a_node_keeps_a_silent_stream() -> None:
+    data = random.Random(1).randbytes(9_000_000)
+
+    async def slowly() -> AsyncIterator[bytes]:
+        for at in range(0, len(data), 1_000_000):
+            await asyncio.sleep(IDLE_S / 3 if at < 5_000_000 else 0)
+            yield data[at : at + 1_000_000]
+
+    async def main() -> None:
+        async with SimCluster(5, nodes=6, repairer_count=1) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b")
+            info = await engine.put_object("b", "k", slowly(), len(data), {})
+            assert not info.blobs[0].absent
+            assert b"".join([piece async for piece in engine.read(info, 0, len(data))]) == data
+
+    run(main, 5)
+
+
+@pytest.mark.parametrize(
+    ("writers", "pause_s", "widths"), [(1, 0.0, [4, 16, 2]), (1, 0.1, [4] * 5 + [2]), (3, 0.01, [4, 6, 6, 6] * 3)]
+)
+def test_windows_are_wide_only_for_few_clients_that_are_quick(
+    writers: int, pause_s: float, widths: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Memory, and the time for which a node is waited for, grow with them."""
+    monkeypatch.setattr(writing, "WIDE_BYTES", 16 * MIB)
+    seen: list[int] = []
+    add = writing.SegmentWriter.add
+
+    async def noting(self: writing.SegmentWriter, windows: Outgoing, digest: Any) -> None:
+        seen.append(windows.size // MIB)
+        await add(self, windows, digest)
+
+    monkeypatch.setattr(writing.SegmentWriter, "add", noting)
+
+    async def chunks() -> AsyncIterator[bytes]:
+        for _ in range(22):
+            await asyncio.sleep(pause_s)
+            yield bytes(MIB)
+
+    async def main() -> None:
+        async with SimCluster(6, nodes=6, repairer_count=1) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b")
+            await asyncio.gather(*(engine.put_object("b", f"k{n}", chunks(), 22 * MIB, {}) for n in range(writers)))
+
+    run(main, 6)
+    assert sorted(seen) == sorted(widths)
+
+
+@pytest.mark.parametrize("size", [MIB, 9 * MIB])
+def test_no_window_outlives_a_write_of_which_a_shard_was_refused(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They may be slots of an arena, which are few; and a gateway seldom looks for cycles."""
+    windows: list[weakref.ref[array[int]]] = []
+
+    def buffer_for(self: Peers, node: NodeId | None, length: int, offset: int) -> memoryview:
+        windows.append(weakref.ref(memory := array("B", bytes(length))))
+        return memoryview(memory)
+
+    call = Peers.call
+
+    async def refusing(self: Peers, node: NodeId, request: Any, payload: Buffer = b"", **how: Any) -> Any:
+        if payload and isinstance(request, FragPut | FragWrite) and node == self.topology.node_ids[0]:
+            raise Overloaded("not now")
+        return await call(self, node, request, payload, **how)
+
+    monkeypatch.setattr(Peers, "buffer_for", buffer_for)
+    monkeypatch.setattr(Peers, "call", refusing)
+
+    async def main() -> None:
+        async with SimCluster(7, nodes=6, repairer_count=1) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b")
+            gc.disable()
+            try:
+                info = await engine.put_object("b", "k", body(bytes(size)), size, {})
+                await asyncio.sleep(30)
+                assert info.blobs[0].absent and windows and not any(window() is not None for window in windows)
+            finally:
+                gc.enable()
+
+    run(main, 7)

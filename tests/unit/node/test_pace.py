@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import threading
 
+import pytest
+
 from objstore.node.pace import Pace
 
 
@@ -58,3 +60,11 @@ def test_work_that_fails_fails_alike_in_both_places() -> None:
         return await asyncio.gather(*(Pace(s).run(broken) for s in (0.0, 1.0)), return_exceptions=True)
 
     assert [str(error) for error in asyncio.run(main())] == ["a broken disk"] * 2
+
+
+def test_work_that_fails_slowly_is_slow_too() -> None:
+    times = iter((0.0, 30.0))
+    pace = Pace(0.003, lambda: next(times))
+    with pytest.raises(ZeroDivisionError):
+        pace.timed(divmod, 1, 0)
+    assert not pace.is_quick

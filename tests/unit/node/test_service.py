@@ -83,7 +83,7 @@ def test_it_counts_what_clients_wait_for_and_no_backfill() -> None:
             assert isinstance(stats, NodeStatsReply)
             return stats.client_calls
 
-        length = len(raw := whole(ONE, 1_000_000))
+        length = len(raw := whole(ONE, 400_000))
         lent = [FragRead(ONE.pack(), offset, 100_000, backfill) for backfill in (True, False) for offset in (0, BLOCK)]
         await ask(node, FragPut(P, ONE.pack(), backfill=True), raw)
         await ask(node, FragRead(ONE.pack(), 0, 1, backfill=True))

@@ -16,14 +16,13 @@ class _Cached(SimFile):
         return self.in_memory
 
 
-@pytest.mark.parametrize(("was_cached", "dropped"), [(True, 1), (False, 2)])
-def test_what_was_in_the_cache_stays_there(was_cached: bool, dropped: int) -> None:
+@pytest.mark.parametrize(
+    ("is_cached", "how", "from_medium"), [(True, AS_IT_IS, 0), (False, AS_IT_IS, 100), (True, How(fresh=True), 100)]
+)
+def test_the_cache_is_read_only_for_what_clients_get_from_it(is_cached: bool, how: How, from_medium: int) -> None:
     disk = SimDisk()
     file = _Cached(disk, disk.open("f", create=True)._inode)
-    file.in_memory = was_cached
+    file.in_memory = is_cached
     file.pwrite(b"x" * 8192, 0)
-    extent = Extent(1, 0, 8000)
-    assert find_damage(file, extent, 100, bytes(21), "c", How(fresh=True))  # it is no envelope
-    assert disk.uncached == dropped * 8192
-    assert find_damage(file, extent, 100, bytes(21), "c", AS_IT_IS)
-    assert disk.uncached == dropped * 8192
+    assert find_damage(file, Extent(1, 0, 8000), 100, bytes(21), "c", how)  # it is no envelope
+    assert disk.uncached == from_medium

@@ -80,7 +80,27 @@ def test_the_disk_does_not_wait_for_the_commit_to_begin() -> None:
         header, cells = envelope(ONE, 1_000_000)
         stream = await open_stream(node, len(whole(ONE, 1_000_000)))
         await send(node, stream, [header, body := b"".join(cells)])
-        assert rig.sim_disk.written_out == len(body)
+        assert rig.sim_disk.direct == padded(len(header + body))
+
+    with_node(check)
+
+
+@pytest.mark.parametrize("cell_size", [100, BLOCK - 8, 3 * BLOCK + 1])
+def test_no_block_is_written_twice_and_empty_pieces_keep_a_stream_open(cell_size: int) -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        header, cells = envelope(ONE, 60_000, cell_size=cell_size)
+        raw = b"".join([header, *cells])
+        stream, offset = await open_stream(node, len(raw)), 0
+        for piece in (header, *cells):
+            await ask(node, FragWrite(stream, offset), piece)
+            offset += len(piece)
+            for _ in range(2):
+                rig.clock.now += IDLE_S - 1
+                node.tick()
+                await ask(node, FragWrite(stream, offset))
+        await ask(node, FragCommit(stream))
+        assert await fetch(node, FragRead(ONE.pack(), 0, len(raw) - len(header))) == raw[len(header) :]
+        assert rig.sim_disk.direct == padded(len(raw))
 
     with_node(check)
 

@@ -11,7 +11,7 @@ import pytest
 
 from objstore.adapters.disk import LocalDisk
 from objstore.model.errors import InvalidRequest
-from objstore.node.volumes import BLOCK, Extent, Volumes, volume_path
+from objstore.node.volumes import BLOCK, DIRECT_BYTES_MIN, Extent, Volumes, volume_path
 from objstore.ports import Disk
 from tests.sim.disk import SimDisk
 
@@ -204,3 +204,20 @@ def test_a_lost_volume_does_not_stop_the_node() -> None:
         volumes.file(7)
     volumes.release([Extent(7, 0, 100)], kept=True)()
     assert volumes.kept_bytes == 0
+
+
+def test_large_neighbours_are_written_together_and_nothing_between_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = SimDisk()
+    volumes = Volumes(disk)
+    volumes.recover([])
+    lengths = [DIRECT_BYTES_MIN + 1, DIRECT_BYTES_MIN, 5, DIRECT_BYTES_MIN + BLOCK - 1]
+    extents = [volumes.reserve(length) for length in lengths]
+    for mark, extent in enumerate(extents, 1):
+        volumes.write_later(extent, bytes((mark,)) * extent.length)
+    file, offsets = volumes.file(extents[0].volume), []
+    write = file.write_direct
+    monkeypatch.setattr(file, "write_direct", lambda pieces, offset: (offsets.append(offset), write(pieces, offset)))
+    volumes.syncer(extents[0].volume)()
+    assert offsets == [0, extents[3].offset]
+    for mark, extent in enumerate(extents, 1):
+        assert file.pread(extent.length, extent.offset) == bytes((mark,)) * extent.length

@@ -8,7 +8,7 @@ import pytest
 
 from objstore.model.errors import DeadlineExceeded, Overloaded
 from objstore.rpc.client import _ClientLink
-from objstore.rpc.server import _ServerLink, _Shared
+from objstore.rpc.server import _Common, _ServerLink
 from objstore.wire.connection import NONCE_BYTES, Connection, Event, ReplyReceived, RequestReceived, Side
 from objstore.wire.frames import Buffer
 from objstore.wire.messages import FragWrite, Ok, Ping, Request
@@ -75,7 +75,8 @@ async def turns(count: int = 10) -> None:
 def open_client(calls_max: int = 1000) -> tuple[_ClientLink, RecordingTransport, Connection]:
     """A client link, its transport, and the server at the other end."""
     other = Connection(Side.SERVER, SECRET, CLUSTER, b"s" * NONCE_BYTES)
-    link = _ClientLink("somewhere:1", Connection(Side.CLIENT, SECRET, CLUSTER, b"c" * NONCE_BYTES), {}, calls_max)
+    connection = Connection(Side.CLIENT, SECRET, CLUSTER, b"c" * NONCE_BYTES)
+    link = _ClientLink("somewhere:1", connection, {}, calls_max, is_local=False)
     transport = RecordingTransport()
     link.connection_made(transport)
     list(other.receive(transport.take()))
@@ -89,9 +90,9 @@ def open_server(
     service: Scripted, *, in_flight_max: int = 4, bytes_max: int = 1 << 20
 ) -> tuple[_ServerLink, RecordingTransport, Connection]:
     """A server link, its transport, and the client at the other end."""
-    shared = _Shared(service, SECRET, CLUSTER, in_flight_max, bytes_max, connections_max=1, handshake_timeout_s=FAR)
+    common = _Common(service, SECRET, CLUSTER, in_flight_max, bytes_max, connections_max=1, handshake_timeout_s=FAR)
     other = Connection(Side.CLIENT, SECRET, CLUSTER, b"c" * NONCE_BYTES)
-    link = _ServerLink(shared)
+    link = _ServerLink(common)
     transport = RecordingTransport()
     link.connection_made(transport)
     deliver(link, b"".join(other.take_outgoing()))

@@ -1,0 +1,136 @@
+"""Large bodies go from the socket to their places, past the parser: each byte is of the body or of the next request,
+whatever becomes of the upload."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+import time
+from collections.abc import Iterator, Sequence
+
+import pytest
+
+from gateway.handlers.bodies import INTAKE_BYTES_MIN
+from gateway.intake import Intake
+from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
+from tests.s3.memory_engine import MemoryEngine
+from tests.s3.wire import Wire
+
+UNSIGNED = "UNSIGNED-PAYLOAD"
+CHUNKED = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+BODY = random.Random(1).randbytes(8 * INTAKE_BYTES_MIN + 3)
+
+
+@pytest.fixture(scope="module")
+def gateway() -> Iterator[LocalGateway]:
+    with local_gateway(MemoryEngine()) as running:
+        yield running
+
+
+@pytest.fixture
+def fills(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The bytes that intakes were asked for."""
+    asked: list[int] = []
+    fill = Intake.fill
+
+    async def noting(self: Intake, places: Sequence[memoryview]) -> None:
+        asked.append(sum(map(len, places)))
+        await fill(self, places)
+
+    monkeypatch.setattr(Intake, "fill", noting)
+    return asked
+
+
+def connect(gateway: LocalGateway) -> Wire:
+    wire = Wire(gateway.host, gateway.port, ACCESS_KEY, SECRET_KEY)
+    assert wire.request("PUT", "/bucket").status in (200, 409)
+    return wire
+
+
+def begin(wire: Wire, key: str, fills: list[int], first: int = 0, digest: str = UNSIGNED) -> None:
+    """Head and `first` bytes; returns when the socket is lent."""
+    before = len(fills)
+    wire.send(wire.head("PUT", f"/bucket/{key}", {"content-length": str(len(BODY))}, digest)[0] + BODY[:first])
+    until = time.monotonic() + 20
+    while len(fills) == before:
+        assert time.monotonic() < until
+        time.sleep(0.001)
+
+
+@pytest.mark.parametrize("first", [0, 1, 3 * INTAKE_BYTES_MIN])
+def test_the_request_behind_a_body_is_read_and_answered(gateway: LocalGateway, fills: list[int], first: int) -> None:
+    with connect(gateway) as wire:
+        for _ in range(2):
+            begin(wire, "k", fills, first, hashlib.sha256(BODY).hexdigest())
+            wire.send(BODY[first:-1])
+            wire.send(BODY[-1:] + wire.head("GET", "/bucket/k", {})[0])
+            assert wire.answer().headers["etag"] == f'"{hashlib.md5(BODY).hexdigest()}"'
+            assert wire.answer().body == BODY
+
+
+def test_a_client_that_waits_is_told_to_go_on_and_may_close_its_direction(
+    gateway: LocalGateway, fills: list[int]
+) -> None:
+    with connect(gateway) as wire:
+        headers = {"content-length": str(len(BODY)), "expect": "100-continue"}
+        wire.send(wire.head("PUT", "/bucket/k", headers, UNSIGNED)[0])
+        assert wire.answer().status == 100
+        wire.send(BODY)
+        wire.end()
+        assert wire.answer().status == 200 and fills == [len(BODY)]
+
+
+def test_a_body_that_is_not_the_one_that_was_signed_is_refused(gateway: LocalGateway, fills: list[int]) -> None:
+    with connect(gateway) as wire:
+        begin(wire, "wrong", fills, digest=hashlib.sha256(BODY).hexdigest())
+        wire.send(BODY[:-1] + bytes((BODY[-1] ^ 1,)))
+        assert wire.answer().code == "XAmzContentSHA256Mismatch"
+        assert wire.request("HEAD", "/bucket/wrong").status == 404
+
+
+def test_a_body_that_breaks_off_leaves_nothing(gateway: LocalGateway, fills: list[int]) -> None:
+    with connect(gateway) as wire:
+        begin(wire, "cut", fills)
+        wire.send(BODY[:-1])
+        wire.end()
+        assert wire.is_closed()
+    with connect(gateway) as wire:
+        assert wire.request("HEAD", "/bucket/cut").status == 404
+
+
+def test_the_rest_of_a_refused_body_is_no_request(gateway: LocalGateway, fills: list[int]) -> None:
+    """The first chunk is wrong; behind what is read for it stands what looks like a request."""
+    with connect(gateway) as wire:
+        hidden = wire.head("PUT", "/smuggled", {"content-length": "0"})[0]
+        body = b"5;chunk-signature=" + b"0" * 64 + b"\r\n12345\r\n"
+        body = body.ljust(4 * INTAKE_BYTES_MIN, b"x") + hidden
+        headers = {"content-length": str(len(body)), "x-amz-decoded-content-length": "500000", "expect": "100-continue"}
+        wire.send(wire.head("PUT", "/bucket/refused", headers, CHUNKED)[0])
+        assert wire.answer().status == 100
+        wire.send(body[: -len(hidden)])
+        assert wire.answer().code == "SignatureDoesNotMatch" and fills == [len(body) - len(hidden)]
+        wire.send(hidden)
+        assert wire.request("HEAD", "/smuggled").status == 404
+
+
+def test_chunks_are_decoded_as_they_are_otherwise(gateway: LocalGateway, fills: list[int]) -> None:
+    with connect(gateway) as wire:
+        pieces = [BODY[at : at + 65536] for at in range(0, len(BODY), 65536)] + [b""]
+        length = sum(len(wire.head("PUT", "/", {})[1].chunk(piece)) for piece in pieces)
+        headers = {"content-length": str(length), "x-amz-decoded-content-length": str(len(BODY))}
+        head, signature = wire.head("PUT", "/bucket/chunks", headers, CHUNKED)
+        wire.send(head + b"".join(map(signature.chunk, pieces)))
+        assert wire.answer().status == 200 and fills
+        assert wire.request("GET", "/bucket/chunks").body == BODY
+
+
+def test_a_body_that_stops_coming_times_out_and_a_slow_one_does_not(fills: list[int]) -> None:
+    with local_gateway(MemoryEngine(), settings(body_idle_s=1.5)) as gateway, connect(gateway) as wire:
+        begin(wire, "slow", fills)
+        for at in range(20):
+            wire.send(BODY[1000 * at : 1000 * (at + 1)])
+            time.sleep(0.1)
+        wire.send(BODY[20_000:])
+        assert wire.answer().status == 200
+        begin(wire, "stuck", fills, 10)
+        assert wire.answer().code == "RequestTimeout"
