@@ -48,6 +48,7 @@ if "node" in words and "--name" in words:
 
     os.fdatasync = failing("sync", os.fdatasync)
     os.pread = failing("read", os.pread)
+    os.preadv = failing("read", os.preadv)
     kv.LmdbKV.commit = failing("commit", kv.LmdbKV.commit)
 """
 SIZES = (100, 20_000, 70_000, 400_000)

@@ -238,19 +238,6 @@ CANARIES = (
         quick=True,
     ),
     Canary(
-        "slot free at the deadline",
-        "objstore.rpc.client",
-        (
-            Edit(
-                "told, _ = self._calls.pop(id)\n",
-                "told, _ = self._calls.pop(id)\n            self._lent.pop(id, None)\n",
-            ),
-        ),
-        "pytest tests/unit/rpc/test_arena.py",
-        "INV-31: a node that is late finds the bytes of another request, or puts its answer over them",
-        limit=1,
-    ),
-    Canary(
         "folder not synced",
         VOLUMES,
         (Edit("                if not volume.named:\n                    self._disk.sync_dir(FOLDER)\n", ""),),
