@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
+from typing import Any
 
 import pytest
 
@@ -23,6 +25,11 @@ class RecordingTransport(asyncio.Transport):
         self.writes: list[Buffer] = []
         self.reading = True
         self.closed = False
+
+    def writelines(self, pieces: Iterable[Any]) -> None:
+        """Uncopied, as those of Python 3.12 and later do."""
+        for piece in pieces:
+            self.write(piece)
 
     def write(self, data: Buffer) -> None:
         self.writes.append(data)
