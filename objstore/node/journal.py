@@ -28,7 +28,7 @@ from objstore.model.errors import Corrupt, Fatal
 from objstore.model.limits import MIB
 from objstore.node import journal_format as form
 from objstore.node.journal_format import HEADER_BYTES, Header, Record
-from objstore.ports import KV, DamagedKV, Disk, File, Write
+from objstore.ports import KV, DamagedKV, Disk, File, Write, padded
 
 logger = logging.getLogger(__name__)
 
@@ -43,7 +43,6 @@ _AHEAD = b"ahead"  # row: there while the files may hold what the rows do not
 _END_ROW = struct.Struct(">IQ")
 _FIRST_ROW = struct.Struct(">I")
 _ZEROS = bytes(MIB)
-BLOCK_BYTES = 4096  # of a file system, or a multiple
 ALLOCATE_BYTES = MIB  # zeros written behind the end: a sync of blocks that are there is three times as fast
 
 
@@ -312,7 +311,7 @@ def _cut(file: File, start: int, length: int) -> None:
     try:
         at = start
         while at < end:
-            following = min(end, (at // BLOCK_BYTES + 1) * BLOCK_BYTES)
+            following = min(end, padded(at + 1))
             if any(file.pread(following - at, at)):
                 file.pwrite(memoryview(_ZEROS)[: following - at], at)
             at = following

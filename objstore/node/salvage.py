@@ -8,9 +8,8 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 
-from objstore.ports import File
+from objstore.ports import BLOCK, File
 
-BLOCK = 4096
 BAD_BLOCKS_MAX = 64  # of a file
 
 

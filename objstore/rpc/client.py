@@ -199,7 +199,12 @@ class _ClientLink(Link):
                 return
             memory.close()
             if self.lost is None:
-                logger.info("%s shares no memory with this process, which costs some CPU: %s", self._address, reply)
+                logger.info(
+                    "%s shares no memory with this process, so large objects take more CPU (%s). That needs the same "
+                    "release, user and PID namespace for both.",
+                    self._address,
+                    reply,
+                )
 
         try:
             self.send(memory.offer, b"", self.loop.time() + _OFFER_S, told)

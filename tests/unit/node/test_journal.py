@@ -26,7 +26,7 @@ from objstore.node.journal import FOLDER, TABLE, files_in, path_of
 from objstore.node.lost import Life
 from objstore.node.service import TABLES, NodeService
 from objstore.node.space import Thresholds
-from objstore.ports import Buffer, File
+from objstore.ports import BLOCK, Buffer, File
 from objstore.wire.messages import (
     Ok,
     RegAccept,
@@ -727,7 +727,7 @@ def test_what_is_written_ahead_leaves_the_reserve_to_those_who_give_space_back(f
         rig.sim_disk.capacity = rig.sim_disk.used + free
         before = rig.sim_disk.used
         assert isinstance(await ask(node, RegPrepare(1, 2, key(b"a"), ballot(1))), RegState)
-        assert abs(rig.sim_disk.used - before - grows) <= 2 * journal.BLOCK_BYTES
+        assert abs(rig.sim_disk.used - before - grows) <= 2 * BLOCK
 
     with_node(test, reserve_bytes=2 * MIB)
 
