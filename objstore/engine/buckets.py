@@ -180,7 +180,8 @@ class Buckets:
         return [bucket_info(name, state) for name, state in zip(names, states, strict=True) if state is not None]
 
     async def _read(self, name: str) -> BucketState | None:
-        return self._learn(name, await self._registers.read(bucket_key(name)))
+        """It has no data; but only what is read with them is kept, and each write asks for it twice."""
+        return self._learn(name, await self._registers.read(bucket_key(name), with_data=True))
 
     def _learn(self, name: str, value: Value) -> BucketState | None:
         known = self._cache.get(name)

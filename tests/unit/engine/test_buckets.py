@@ -8,7 +8,11 @@ import pytest
 
 from objstore.engine.buckets import _Shared
 from objstore.engine.engine import Engine
+from objstore.engine.peers import ToldBy
 from objstore.model.errors import NoSuchBucket, QuorumLost
+from objstore.model.ids import NodeId
+from objstore.wire.messages import RegRead, Request
+from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.rig import body
@@ -145,5 +149,31 @@ def test_names_of_buckets_that_somebody_asked_for_are_not_kept() -> None:
                 found = await asyncio.gather(*asked, return_exceptions=True)
                 assert all(isinstance(one, NoSuchBucket) for one in found)
             assert not buckets._confirmations and not buckets._cache
+
+    run(main, 4)
+
+
+@pytest.mark.parametrize("boards", [None, SimBoards()])
+def test_writes_do_not_read_a_bucket_again_that_another_gateway_has_made(
+    boards: SimBoards | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each asks for it before and after its commit: as rounds of their own, these would be two thirds of its time."""
+
+    async def main() -> None:
+        async with SimCluster(4, nodes=6, boards=boards) as sim:
+            one, two = sim.engines
+            await one.create_bucket("b")
+            await two.put_object("b", "first", body(b"x"), 1, {})
+            sent: list[type] = []
+            send = two.peers.send
+
+            def noting(node: NodeId, request: Request, payload: bytes, told: ToldBy) -> None:
+                sent.append(type(request))
+                send(node, request, payload, told)
+
+            monkeypatch.setattr(two.peers, "send", noting)
+            for number in range(5):
+                await two.put_object("b", f"k{number}", body(b"x"), 1, {})
+            assert sent and RegRead not in sent
 
     run(main, 4)
