@@ -1,10 +1,10 @@
 """The scrub: all that the node stores is read back by and by, so that rot is found while the other shards are there.
 
 Round after round over the sources (`objstore.node.scrub_sources`): index rows, journal records, fragments. Slowly, and
-behind everything else: at a bounded rate, and at a fraction of it while the node has something to commit or answers
-clients, unless the round is late. A round is over in less than `CYCLE_S`, whatever rate was set: the rate rises with
-what there is to read. Between two rounds is a rest, the longer the longer a round takes. How far it got is written down
-now and then (`objstore.node.scrub_place`), so that a node that restarts often goes on where it was.
+behind everything else: at a bounded rate; and while the node has something to commit or answers clients, at a fraction
+of it and of the time, unless the round is late. A round is over in less than `CYCLE_S`, whatever rate was set: the rate
+rises with what there is to read. Between two rounds is a rest, the longer the longer a round takes. How far it got is
+written down now and then (`objstore.node.scrub_place`), so that a node that restarts often goes on where it was.
 
 Wall clocks tell only when the next round begins, when a pause ends, and what people are shown.
 """
@@ -26,16 +26,17 @@ logger = logging.getLogger(__name__)
 
 REST_MIN_S = 60.0  # between two rounds
 REST_MAX_S = 86_400.0
-REST_PER_ROUND = 10.0  # times what the round took
+REST_PER_ROUND = 100.0  # times what the round took: a node that holds little is not busy with it all the time
 MARGIN = 1.2  # a round that must not take longer than CYCLE_S aims at less
 SAVE_S = 30.0
 RETRY_S = 1.0
 LOOK_S = 1.0  # while it rests: how often it looks whether it should go on
 NAP_S = 0.05  # it does not sleep for less
-BUSY_NAP_S = 0.02
+BUSY_NAP_S = 0.25
 CALLED_S = 0.15  # for so long a call means clients: gateways that read the board call only now and then
 BUSY_TIMES = 15  # as long as its share of the rate allows, beside others: it goes on at a sixteenth of the rate
-BUSY_TIMES_ASKED = 1  # ... when somebody waits for the round
+BUSY_TIMES_SPENT = 255  # ... and as long as a step has taken: rows that are not in memory cost a read for each page
+BUSY_TIMES_ASKED = 1  # in place of both, when somebody waits for the round
 
 
 class Step(NamedTuple):
@@ -159,16 +160,21 @@ class Scrub:
         if place.source >= len(self._sources):
             await self._finish()
             return
+        began = self._clock.monotonic()
         step = await self._sources[place.source].step(place.cursor, place.mode)
+        spent_s = self._clock.monotonic() - began
         if step is None:
             self._place = place.at_source(place.source + 1)
             return
         self._place = place.after(step.at, step.read, step.found)
         if step.found.total:
             await self._save()
-        took_s = step.read / self._rate()
-        self._owed_s += took_s
-        self._granted_s += took_s * (BUSY_TIMES_ASKED if place.answers else BUSY_TIMES)
+        share_s = step.read / self._rate()
+        self._owed_s += share_s
+        if place.answers:
+            self._granted_s += share_s * BUSY_TIMES_ASKED
+        else:
+            self._granted_s += max(share_s * BUSY_TIMES, spent_s * BUSY_TIMES_SPENT)
         if self._owed_s >= NAP_S:
             owed, self._owed_s = self._owed_s, 0.0
             await self._rest(owed)
@@ -190,8 +196,11 @@ class Scrub:
             logger.warning("how far the scrub got cannot be written down now: %s", error)
 
     async def _let_others_go_first(self) -> None:
-        """Of the time granted to them as much as they use."""
-        while self._granted_s >= BUSY_NAP_S and self._is_in_the_way() and not self._is_late():
+        """Of the time granted to them as much as they use, unless an operator wants something meanwhile."""
+        obeyed = self._control
+        while self._granted_s >= BUSY_NAP_S and self._control is obeyed and self._is_in_the_way():
+            if self._is_late():
+                break
             await asyncio.sleep(BUSY_NAP_S)
             self._granted_s -= BUSY_NAP_S
         if self._granted_s >= BUSY_NAP_S:

@@ -14,7 +14,7 @@ from objstore.model.errors import Overloaded
 from objstore.model.manifest import FragmentId
 from objstore.model.scrubbing import CYCLE_S, ScrubControl, ScrubFound, ScrubMode, ScrubRound
 from objstore.node import index
-from objstore.node.scrub import REST_MIN_S, SAVE_S, Scrub, Step, is_due
+from objstore.node.scrub import REST_MIN_S, REST_PER_ROUND, SAVE_S, Scrub, Step, is_due
 from objstore.node.scrub_place import FILE, Place, Places
 from objstore.node.scrub_sources import Fragments
 from objstore.node.service import NodeService
@@ -46,6 +46,7 @@ class Shelf:
         self.failing: dict[bytes, Exception] = {}
         self.seen: list[bytes] = []
         self.modes: list[ScrubMode] = []
+        self.step_s = 0.0
 
     def size(self, mode: ScrubMode) -> int:
         return 100 * len(self.names)
@@ -54,6 +55,8 @@ class Shelf:
         name = next((name for name in self.names if name > at), None)
         if name is None:
             return None
+        if self.step_s:
+            await asyncio.sleep(self.step_s)
         self.seen.append(name)
         self.modes.append(mode)
         if name in self.failing:
@@ -85,7 +88,9 @@ def test_it_goes_through_all_sources_and_comes_round_after_a_rest() -> None:
             await asyncio.sleep(REST_MIN_S / 2)
             assert one.seen == one.names and other.seen == other.names
             assert scrub.report().state == "idle" and scrub.report().last.bytes == 15_000
-            await asyncio.sleep(REST_MIN_S)
+            await asyncio.sleep(1.5 * REST_PER_ROUND - REST_MIN_S / 2)
+            assert one.seen == one.names
+            await asyncio.sleep(REST_MIN_S / 2)
             assert one.seen == 2 * one.names and other.seen == 2 * other.names
 
     run(main, 1)
@@ -257,6 +262,22 @@ def test_beside_others_it_goes_on_at_a_fraction_of_its_rate() -> None:
     run(main, 11)
 
 
+def test_beside_others_it_takes_a_fraction_of_the_time_until_an_operator_asks() -> None:
+    async def main() -> None:
+        shelf = Shelf(100)
+        shelf.step_s = 0.2  # little is read, and slowly
+        bench = Bench([shelf], 16_000)
+        bench.busy = True
+        async with bench as scrub:
+            await asyncio.sleep(110)
+            assert len(shelf.seen) == 3
+            scrub.steer(ScrubControl(start=3))
+            await asyncio.sleep(25)
+            assert scrub.report().obeyed == 3
+
+    run(main, 16)
+
+
 def test_clients_that_call_are_in_its_way_and_those_that_called_before_are_not() -> None:
     async def main() -> None:
         shelf = Shelf(1000)
@@ -312,12 +333,12 @@ def test_a_late_round_waits_for_nobody() -> None:
     [(0, 10**12, True), (10**12, 10**12 + 1000, False), (10**12, 10**12 + 61_000, True), (10**12, 10**12 - 1, True)],
 )
 def test_when_the_next_round_begins(finished: int, now: int, due: bool) -> None:
-    assert is_due(Place(last=ScrubRound(finished - 1000, finished)), now) is due
+    assert is_due(Place(last=ScrubRound(finished - 100, finished)), now) is due
 
 
 def test_rounds_that_take_long_have_long_rests_up_to_a_day() -> None:
     hour, day = 3_600_000, 86_400_000
-    last = ScrubRound(10**12, 10**12 + hour)
+    last = ScrubRound(10**12, 10**12 + hour // 10)
     assert not is_due(Place(last=last), last.finished_ms + 9 * hour)
     assert is_due(Place(last=last), last.finished_ms + 10 * hour)
     last = ScrubRound(10**12, 10**12 + 20 * day)
