@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from array import array
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -30,37 +31,39 @@ log = logging.getLogger(__name__)
 
 CREATIONS = 8  # in a partition, one after the other, before it is worth a thought
 LOOKED_AT = 32  # registers that may be looked at for each one that was created
+CREDITED = 8  # so many that were created under the last reservation count as one for the next
 BEHIND_MAX = 64  # registers that one acceptor may have fewer than another: what it lacks it could not be sent again
 AGE_MAX_S = 3600.0  # tombstones younger than a register that looks as old as its ballot are not forgotten
 ASKED_AT_ONCE = 4  # partitions
 NAMES_BYTES_MAX = 32 * MIB  # of all partitions
 BACK_MS = 2000  # a reserved ballot is so much below those of now: what is being written need not begin anew
-_BITS = 64  # for each name at first
-_CROWDED = 4  # bits for each name: one in four is taken for another by then
+_CROWDED = 8  # names in a word of 64 bits: one in 25 is taken for another by then
 
 
 class Names:
-    """Which keys a partition has, perhaps: some that it does not have look as if it had them."""
+    """Which keys a partition has, perhaps: some that it does not have look as if it had them. A Bloom filter with three
+    bits of one word for each key, and at first a word for each."""
 
     def __init__(self, count: int) -> None:
-        self._bits = bytearray(_BITS // 8 * (count + limits.SCAN_RECORDS_MAX))
+        self._words = array("Q", bytes(8 * (count + limits.SCAN_RECORDS_MAX)))
         self.count = 0
 
     @property
     def size(self) -> int:
-        return len(self._bits)
+        return 8 * len(self._words)
 
     @property
     def is_crowded(self) -> bool:
-        return self.count * _CROWDED > 8 * len(self._bits)
+        return self.count > _CROWDED * len(self._words)
 
     def add(self, key: bytes) -> bool:
         """Whether it may have been there."""
-        at = xxh3_64_intdigest(key) % (8 * len(self._bits))
-        byte, bit = self._bits[at >> 3], 1 << (at & 7)
-        if byte & bit:
+        digest = xxh3_64_intdigest(key)
+        at = (digest >> 18) % len(self._words)
+        bits = 1 << (digest & 63) | 1 << (digest >> 6 & 63) | 1 << (digest >> 12 & 63)
+        if self._words[at] & bits == bits:
             return True
-        self._bits[at >> 3] = byte | bit
+        self._words[at] |= bits
         self.count += 1
         return False
 
@@ -79,7 +82,7 @@ class _Partition:
     enough: int = field(default_factory=lambda: CREATIONS)
     asking: asyncio.Task[None] | None = None
     held: _Held | None = None
-    served: int = 0  # first writes since it is
+    served: int = 0  # first writes under the last one that was
 
 
 class Reservations:
@@ -148,7 +151,7 @@ class Reservations:
         held: _Held | None = None
         try:
             async with self._slots:
-                held = await self._reserve(target, partition.enough)
+                held = await self._reserve(target, partition.enough + partition.served // CREDITED)
         except ObjstoreError as error:
             log.info("partition %d is not reserved: %s", target.partition, error)
         finally:

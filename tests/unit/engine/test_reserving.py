@@ -125,6 +125,22 @@ def test_one_that_has_paid_for_itself_is_asked_for_as_soon_as_before() -> None:
     check(main)
 
 
+def test_one_that_has_filled_a_partition_is_renewed_at_once() -> None:
+    async def main(world: World) -> None:
+        some = reservations(world)
+        await create(some)
+        number = 0
+        while some._partitions[0].held is not None:
+            number += 1
+            some.take(target(number))
+        for there in range(4 * LOOKED_AT * CREATIONS):
+            put(world, there, time=StillClock().wall_ms() << 16)
+        await create(some, first=number)
+        assert some.take(target(2 * number)) is not None
+
+    check(main)
+
+
 def test_reserved_ballots_are_those_of_no_write_and_below_what_is_being_written() -> None:
     async def main(world: World) -> None:
         ballots = BallotClock(7)
@@ -258,7 +274,8 @@ def test_names_say_when_they_are_too_many() -> None:
     while not names.is_crowded:
         names.add(b"%d" % count)
         count += 1
-    assert 15_000 < count < 40_000
+    assert 8_000 < count < 9_000 and count - names.count < count / 50, "few were taken for others"
+    assert all(names.add(b"%d" % number) for number in range(count))
 
 
 def test_the_layout_of_these_tests_is_that_of_the_map() -> None:
