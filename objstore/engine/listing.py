@@ -55,7 +55,8 @@ class BucketScan:
     ) -> None:
         partitions = peers.topology.partitions_of(bucket)
         self._peers = peers
-        self._range = Range(bucket, space, end, _page_size(expect, len(partitions)))
+        self._shards = sum(partitions.values())
+        self._range = Range(bucket, space, end, _page_size(expect, self._shards), partitions)
         self._expect = expect
         self._known = known
         self._given = 0  # pairs, so far
@@ -103,10 +104,10 @@ class BucketScan:
         """Read the next page of each that is dry or soon will be; a short one when little more is expected."""
         deadline = asyncio.get_running_loop().time() + limits.OPERATION_TIMEOUT_S
         missing = self._expect - self._given
-        limit = _page_size(missing if missing > 0 else self._expect, len(self._parts))
-        parts = [part for part in self._parts if part.is_low(limit)]
+        what = self._range._replace(limit=_page_size(missing if missing > 0 else self._expect, self._shards))
+        parts = [part for part in self._parts if part.is_low(what.limit_of(part.partition))]
         starts = {part.partition: part.start for part in parts}
-        pages = await agreed_pages(self._peers, self._range._replace(limit=limit), starts, deadline, self._known)
+        pages = await agreed_pages(self._peers, what, starts, deadline, self._known)
         others = []
         for part in parts:
             page = pages.get(part.partition)
@@ -118,12 +119,12 @@ class BucketScan:
             await asyncio.gather(*(part.compare(deadline) for part in others))
 
 
-def _page_size(expect: int, partitions: int) -> int:
-    """Names to ask of each partition so that all together mostly have the `expect` first ones of the bucket: how many
-    of those are in one partition is spread like a Poisson number. With 2 standard deviations one list in ten has to
-    ask again, for a few; with 3 hardly any, but all read a tenth more."""
-    mean = expect / partitions
-    return min(limits.SCAN_RECORDS_MAX, max(PAGE_MIN, int(mean + (2 * mean**0.5 if partitions > 1 else 0)) + 1))
+def _page_size(expect: int, shards: int) -> int:
+    """Names to ask of each shard so that all together mostly have the `expect` first ones of the bucket: how many of
+    those are in one shard is spread like a Poisson number. With 2 standard deviations one list in three has to ask
+    again, for a few; with 3 hardly any, but all read a tenth more."""
+    mean = expect / shards
+    return min(limits.SCAN_RECORDS_MAX, max(PAGE_MIN, int(mean + (2 * mean**0.5 if shards > 1 else 0)) + 1))
 
 
 class _PartitionScan:
@@ -200,7 +201,9 @@ class _PartitionScan:
 
     def _request(self, tag: int) -> RegScan:
         what = self._range
-        return RegScan(self.partition, tag, what.bucket, what.space, self.start, what.end, what.limit)
+        return RegScan(
+            self.partition, tag, what.bucket, what.space, self.start, what.end, what.limit_of(self.partition)
+        )
 
 
 class _Asking:

@@ -17,6 +17,7 @@ import xxhash
 
 from objstore.engine.known import Known
 from objstore.engine.peers import Peers
+from objstore.model import limits
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import Space
@@ -44,7 +45,11 @@ class Range(NamedTuple):
     bucket: BucketId
     space: Space
     end: bytes  # b"" = no end
-    limit: int  # names of one page
+    limit: int  # names of one page, for each shard of the bucket in its partition
+    shards: Mapping[int, int] = {}  # by partition; else one
+
+    def limit_of(self, partition: int) -> int:
+        return min(self.limit * self.shards.get(partition, 1), limits.SCAN_RECORDS_MAX)
 
 
 async def agreed_pages(
@@ -53,7 +58,7 @@ async def agreed_pages(
     """The pages that a majority of their replicas agrees on; of other partitions, none. Never raises for what a node
     does, nor later than the deadline."""
     memory = memory or Known()
-    found = {p: memory.find(what.bucket, what.space, p, start, what.end, what.limit) for p, start in starts.items()}
+    found = {p: memory.find(what.bucket, what.space, p, at, what.end, what.limit_of(p)) for p, at in starts.items()}
     known = {partition: page for partition, page in found.items() if page}
     pages = await _asked(_Asking(peers, what, starts, known), memory, deadline)
     if changed := {partition: starts[partition] for partition in known if partition not in pages}:
@@ -77,7 +82,7 @@ class _Asking:
         self._peers = peers
         self.what = what
         self._salt = xxhash.xxh3_64_intdigest(what.bucket + min(starts.values(), default=b""))
-        self._short = {p for p, page in known.items() if page.more and len(page.names) < what.limit}
+        self._short = {p for p, page in known.items() if page.more and len(page.names) < what.limit_of(p)}
         self.starts = {p: after(known[p]) if p in self._short else start for p, start in starts.items()}
         self._views = {partition: peers.topology.meta_view(partition) for partition in starts}
         self._known = known
@@ -140,11 +145,11 @@ class _Asking:
         return {asyncio.create_task(self._one(node, partitions)) for node, partitions in asks.items()}
 
     async def _one(self, node: NodeId, partitions: Mapping[int, Want]) -> None:
+        what = self.what
         asks = [
-            PageAsk(p, self._views[p].tag, self.starts[p], want is Want.PAGE, want is not Want.WHOLE)
+            PageAsk(p, self._views[p].tag, self.starts[p], want is Want.PAGE, want is not Want.WHOLE, what.limit_of(p))
             for p, want in partitions.items()
         ]
-        what = self.what
         try:
             reply, _ = await self._peers.call(node, RegPages(what.bucket, what.space, what.end, what.limit, asks))
         except ObjstoreError:

@@ -82,10 +82,11 @@ def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> 
         kind = rows.place_of(ask.partition, request.bucket + bytes((request.space,)))
         end = kind + request.end if request.end else successor(kind)
         read = rows.written if ask.tell else rows.vouched
-        found = read(kv, kind + ask.start, end, limit=request.limit + 1)
-        more = len(found.places) > request.limit
+        limit = ask.limit or request.limit
+        found = read(kv, kind + ask.start, end, limit=limit + 1)
+        more = len(found.places) > limit
         for column in found:
-            del column[request.limit :]
+            del column[limit:]
         digest = digest_of(found.places, found.ballots, more)
         if not ask.tell:
             pages.append(Page(digest))

@@ -62,9 +62,10 @@ class Topology:
         shard = xxhash.xxh3_64_intdigest(_shard_by(key)) % _shards(key.bucket)
         return self._partition_of_shard(key.bucket, shard)
 
-    def partitions_of(self, bucket: BucketId) -> tuple[int, ...]:
-        """Sorted and distinct: where a scan of the bucket must look."""
-        return tuple(sorted({self._partition_of_shard(bucket, shard) for shard in range(_shards(bucket))}))
+    def partitions_of(self, bucket: BucketId) -> Mapping[int, int]:
+        """Where a scan of the bucket must look, in ascending order; and how many of its shards are there. Of 16 shards
+        in 1,024 partitions two meet in one bucket of nine."""
+        return Counter(sorted([self._partition_of_shard(bucket, shard) for shard in range(_shards(bucket))]))
 
     def _partition_of_shard(self, bucket: BucketId, shard: int) -> int:
         return xxhash.xxh3_64_intdigest(bucket + shard.to_bytes(2, "big")) >> self._shift

@@ -130,13 +130,14 @@ class RegScanned(Message, frozen=True):
 
 class PageAsk(msgspec.Struct, frozen=True, array_like=True):
     """One partition of a RegPages. `tell`: with the names and listings; else the digests alone are wanted. Without
-    `read` that of the whole partition will do, for which no row is read."""
+    `read` that of the whole partition will do, for which no row is read. `limit`: in place of that of the request."""
 
     partition: Partition
     tag: Count
     start: Annotated[bytes, Meta(max_length=2048)]
     tell: bool
     read: bool = True
+    limit: Annotated[int, Meta(ge=0, le=limits.SCAN_RECORDS_MAX)] = 0
 
 
 class RegPages(Message, frozen=True):

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import itertools
+from typing import Any
 
 import pytest
 
+from objstore.engine import listing
 from objstore.engine.engine import Engine
+from objstore.engine.pages import Range, Starts, agreed_pages
+from objstore.engine.peers import Peers
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.rig import body
@@ -60,5 +64,30 @@ def test_pages_of_any_size_join_to_the_whole_list(prefix: str) -> None:
                     delimiter,
                     limit,
                 )
+
+    run(main, 4)
+
+
+def test_a_partition_with_several_shards_of_the_bucket_is_not_asked_again_and_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rounds: list[int] = []
+
+    def counted(peers: Peers, what: Range, starts: Starts, *more: Any) -> Any:
+        rounds.append(len(starts))
+        return agreed_pages(peers, what, starts, *more)
+
+    async def main() -> None:
+        async with SimCluster(4, nodes=6) as sim:
+            engine = sim.engines[0]
+            for number in itertools.count():
+                name = f"b{number}"
+                if max(engine.peers.topology.partitions_of((await engine.create_bucket(name)).id).values()) >= 4:
+                    break
+            for number in range(400):
+                await engine.put_object(name, f"k{number:03d}", body(b""), 0, {})
+            monkeypatch.setattr(listing, "agreed_pages", counted)
+            assert (await engine.list_objects(name, limit=200)).keys == [f"k{number:03d}" for number in range(200)]
+            assert len(rounds) == 1
 
     run(main, 4)

@@ -82,6 +82,7 @@ def test_pages_of_many_partitions_are_told_or_vouched_for() -> None:
         assert (empty.names, empty.more) == ([], False) and empty.digest
         (short,) = await pages(node, 2, PageAsk(P, 0, b"", True))
         assert (short.names, short.more) == ([b"a", b"b"], True)
+        assert await pages(node, 9, PageAsk(P, 0, b"", True, limit=2)) == [short]
         (bounded,) = await pages(node, 2, PageAsk(P, 0, b"", True), end=b"c")
         assert (bounded.names, bounded.more) == ([b"a", b"b"], False)
         assert len({page.digest for page in (first, other, empty, short, bounded)}) == 5

@@ -309,7 +309,7 @@ def test_a_map_of_one_partition_places_everything_there() -> None:
     nodes = cluster(6)
     found = Topology(ClusterMap("c", CODE, 0, "isal", tuple(nodes), View(1, compute_layout(nodes, CODE, 0))))
     assert found.partition_of_blob(b"x" * 16, 9) == 0
-    assert found.partitions_of(BUCKET) == (0,)
+    assert found.partitions_of(BUCKET) == {0: 16}
 
 
 def test_member_outside_the_layout_owns_nothing_even_when_nobody_else_can_stand_in() -> None:
