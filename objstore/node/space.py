@@ -99,6 +99,7 @@ class Space:
         self._plenty_until = float("-inf")
         self._unused = 0  # free bytes plus those of kept extents and of the record journal, when asked
         self._index = Usage(0, 1)  # when asked
+        self._ample_below = 0  # while volumes hold less, no level is near; when asked
         self._level: Level = "ok"
 
     # --- how it is ---
@@ -117,6 +118,9 @@ class Space:
             left = min(free, self.capacity_bytes - kept - self._volumes.reserved_bytes)
             if left > self.reserve_bytes + _PLENTY_BYTES and self._index.share < 1 - INDEX_RESERVE:
                 self._plenty_until = self._clock.monotonic() + _FRESH_S
+                size = min(self._unused, self.capacity_bytes)
+                calm = min(int(size * (self._thresholds.near - HYSTERESIS)), size - self.reserve_bytes)
+                self._ample_below = calm - self._records_bytes() - _PLENTY_BYTES
         return Usage(kept + self._volumes.reserved_bytes, max(0, min(self._unused, self.capacity_bytes)))
 
     def _has_plenty(self) -> bool:
@@ -134,7 +138,8 @@ class Space:
     @property
     def is_ample(self) -> bool:
         """Whether rows that wait for the index, and do not count yet, will find room there and change no level."""
-        self.usage()
+        if not self._has_plenty():
+            self.usage()
         return self._has_plenty() and self._index.used + _PLENTY_BYTES < self._thresholds.near * self._index.size
 
     def level(self) -> Level:
@@ -155,6 +160,8 @@ class Space:
 
     def need_for_fragment(self, length: int, *, backfill: bool = False) -> None:
         """`backfill`: it is no new data, but comes from repair or rebalance."""
+        if self.is_ample and self._volumes.kept_bytes + self._volumes.reserved_bytes + length < self._ample_below:
+            return
         level = self.level()
         free = self.free_bytes()
         if free - padded(length) < self.reserve_bytes or level == "reserve":

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -11,7 +13,7 @@ from objstore.model.errors import InsufficientStorage, Unavailable
 from objstore.model.limits import MIB
 from objstore.model.manifest import FragmentId
 from objstore.node.service import NodeService
-from objstore.node.space import HYSTERESIS, Thresholds, level_of
+from objstore.node.space import HYSTERESIS, Room, Space, Thresholds, level_of
 from objstore.wire.messages import FragDelete, FragOpen, FragOpened, FragPut
 from tests.sim.disk import SimDisk
 from tests.sim.kv import SimKV
@@ -35,6 +37,19 @@ def test_a_level_ends_below_where_it_began(begin: float, level: Level, before: L
     just_below = level_of(begin - HYSTERESIS / 2, False, RISING, before)
     assert (index(just_below) >= index(level)) == (index(before) >= index(level)), "it stays, and does not begin early"
     assert index(level_of(begin - HYSTERESIS * 1.1, False, RISING, before)) < index(level)
+
+
+@pytest.mark.parametrize(("reserve", "taken"), [(10, 600), (500, 400)])
+def test_a_node_with_ample_room_is_not_filled_beyond_its_bounds_in_one_moment(reserve: int, taken: int) -> None:
+    """In MiB, of 1,000; 100 are in the journal. Nobody asks the file system again meanwhile."""
+    rest: Any = SimpleNamespace(space=lambda: (900 * MIB, 0), monotonic=lambda: 0.0, usage=lambda: (0, 1 << 40))
+    volumes: Any = SimpleNamespace(kept_bytes=0, reserved_bytes=0)
+    space = Space(rest, rest, volumes, rest, lambda: 100 * MIB, Room(1 << 40, reserve * MIB, RISING), rest)
+    with pytest.raises(InsufficientStorage):
+        for _ in range(900):
+            space.need_for_fragment(MIB)
+            volumes.reserved_bytes += MIB
+    assert volumes.reserved_bytes == taken * MIB
 
 
 # --- on a node -------------------------------------------------------------------------------------------------
