@@ -15,6 +15,7 @@ import errno
 import fcntl
 import os
 from collections.abc import Callable, Sequence
+from functools import cache
 from pathlib import PurePosixPath
 
 from objstore.model.buffers import address_of, aligned_buffer
@@ -148,13 +149,15 @@ class LocalFile:
         """Bytes moved; None: not on this file system, or not now."""
         try:
             direct = self._direct = self._direct or self._opened_directly()
-        except OSError:
+        except OSError as error:
+            _say_not_direct(error.strerror)
             return None
         try:
             return move(direct._fd, blocks, offset)
         except OSError as error:
             if error.errno != errno.EINVAL:  # it wants larger blocks
                 raise
+            _say_not_direct(f"it takes no blocks of {BLOCK} bytes")
             return None
 
     def _opened_directly(self) -> LocalFile:
@@ -200,6 +203,15 @@ class LocalFile:
     def __del__(self) -> None:
         with contextlib.suppress(OSError):
             self.close()
+
+
+@cache
+def _say_not_direct(why: str) -> None:
+    """Once for each reason."""
+    import logging  # not at the top: `objstore status` starts without it
+
+    text = "This disk refuses O_DIRECT (%s): large fragments go through the page cache, for more CPU."
+    logging.getLogger(__name__).warning(text, why)
 
 
 def _in_blocks(pieces: Sequence[Buffer]) -> list[memoryview]:

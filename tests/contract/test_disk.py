@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from objstore.adapters.disk import LocalDisk
+from objstore.adapters.disk import LocalDisk, LocalFile, _say_not_direct
 from objstore.model.buffers import aligned_buffer
 from objstore.model.errors import Fatal
 from objstore.ports import BLOCK, Disk, padded
@@ -101,6 +101,16 @@ def directly(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
     elif request.param == "not done":
         monkeypatch.setattr(os, "pwritev", refuse)
         monkeypatch.setattr(os, "preadv", refuse)
+
+
+@pytest.mark.parametrize("directly", ["not opened", "not done"], indirect=True)
+@pytest.mark.usefixtures("directly")
+def test_a_disk_that_does_nothing_directly_says_so_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    _say_not_direct.cache_clear()
+    file = LocalFile(os.open(tmp_path / "a", os.O_RDWR | os.O_CREAT))
+    for _ in range(2):
+        file.write_direct([b"x"], 0)
+    assert caplog.text.count("refuses O_DIRECT") == 1
 
 
 @pytest.mark.usefixtures("directly")
