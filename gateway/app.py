@@ -194,7 +194,7 @@ class Gateway:
         trace.mark.principal = auth.access_key
         trace.operation = operation.value
         check_expected_owner(headers)
-        grounds = self._ready.grounds(request, asked, caller)
+        grounds = self._ready.grounds(request, asked, caller, now_ms)
         access = Access(self.engine, request, target, headers, auth, caller, now_ms)
         await access.check_operation(operation)
         call = Call(self.engine, self.settings, request, trace, target, headers, auth, operation, access)

@@ -35,8 +35,9 @@ from objstore.engine.watching import Watch
 from objstore.model.limits import MIB
 from objstore.model.turnover import Turnover
 
-BYTES_MAX: Final = 64 * MIB
+BYTES_MAX: Final = 64 * MIB  # where the settings allow no more
 SEEN_MAX: Final = 1 << 16  # requests of which it is known that they came; some 70 bytes each
+UNUSED_MS: Final = 30_000  # then an answer makes room for any other: most URLs are signed anew some time
 _WANTED_MAX: Final = 1024
 _OBJECTS_BYTES: Final = 1200  # what Python needs for an answer besides the bytes in it
 _PIECE_BYTES: Final = 200  # ... and for a parameter, or a piece of a name
@@ -55,9 +56,10 @@ class Grounds(msgspec.Struct, frozen=True, gc=False):
     caller: Caller
     watch: Watch
     signed_anew: Target | None  # what each request signs in its headers; None: it is a URL
+    taken_ms: int
 
 
-class Answer(msgspec.Struct, frozen=True, gc=False):
+class Answer(msgspec.Struct, gc=False):
     grounds: Grounds
     head: str  # without _OF_EACH and the empty line
     body: bytes
@@ -66,6 +68,7 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
     path: str
     status: int
     length: int
+    used_ms: int
 
     def render(self, request_id: str, now_ms: int) -> bytes:
         return f"{self.head}x-amz-request-id: {request_id}\r\nDate: {http_date(now_ms)}\r\n\r\n".encode() + self.body
@@ -95,6 +98,7 @@ class ReadyAnswers:
             self._missed(request, name)
             return None
         if self._hold(answer.grounds) and self._is_valid(request, answer, now_ms / 1000):
+            answer.used_ms = now_ms
             return answer
         self._drop(name)
         self._want(request)
@@ -137,7 +141,7 @@ class ReadyAnswers:
             return False
         return True
 
-    def grounds(self, request: web.BaseRequest, asked: Reading, caller: Caller) -> Grounds | None:
+    def grounds(self, request: web.BaseRequest, asked: Reading, caller: Caller, now_ms: int) -> Grounds | None:
         """Before the request is authorised. None: its answer is not to be kept."""
         if request.raw_path not in self._wanted:
             return None
@@ -147,7 +151,7 @@ class ReadyAnswers:
             return None
         if asked.operation not in _OPERATIONS or not may_repeat(asked, caller):
             return None
-        if self._is_full and not self._turnover.admits():
+        if self._is_full and not self._has_unused(now_ms) and not self._turnover.admits():
             return None
         if request.version != HttpVersion11 or request.body_exists or "upgrade" in asked.headers:
             return None
@@ -155,7 +159,12 @@ class ReadyAnswers:
         watch = self._engine.watch(asked.target.bucket, asked.target.key)
         if watch is None:
             return None
-        return Grounds(asked.operation.value, asked.auth, caller, watch, None if is_url else asked.target)
+        return Grounds(asked.operation.value, asked.auth, caller, watch, None if is_url else asked.target, now_ms)
+
+    def _has_unused(self, now_ms: int) -> bool:
+        """Whether nobody has wanted for long the answer that would go next."""
+        oldest = next(iter(self._answers.values()), None)
+        return oldest is None or now_ms - oldest.used_ms >= UNUSED_MS
 
     def keep(self, grounds: Grounds, request: web.BaseRequest, response: Whole) -> None:
         """A response that was sent, on a connection that stays. A name has gaps only if what fills them is verified."""
@@ -172,11 +181,12 @@ class ReadyAnswers:
         if grounds.signed_anew is not None:
             weight += 4 * len(request.raw_path) + _PIECE_BYTES * (len(grounds.signed_anew.query.pairs) + len(name))
         self._answers[name] = Answer(
-            grounds, head, body, weight, request.method, path, response.status, response.length
+            grounds, head, body, weight, request.method, path, response.status, response.length, grounds.taken_ms
         )
         self._bytes += weight
-        self._is_full = self._bytes + weight > BYTES_MAX
-        while self._bytes > BYTES_MAX:
+        room = max(BYTES_MAX, self._settings.cache_bytes // 4)
+        self._is_full = self._bytes + weight > room
+        while self._bytes > room:
             self._drop(next(iter(self._answers)))
 
     def _drop(self, name: _Name) -> None:

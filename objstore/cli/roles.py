@@ -235,6 +235,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
     from gateway.settings import GatewaySettings
     from objstore.adapters.boards import IS_POSSIBLE, LocalBoards
     from objstore.adapters.handover import Line
+    from objstore.adapters.process import starved_s
     from objstore.cli.migrating import read_through
     from objstore.cli.notifying import deliver_from
     from objstore.cli.workers import Workers, cache_of_each, workers_of_this_machine
@@ -259,7 +260,9 @@ async def gateway(context: Context) -> AsyncIterator[str]:
         cache_bytes = cache_of_each(section.cache, count)
         peers = Peers(directory, link.transport, context.clock)
         boards = stack.enter_context(closing(LocalBoards(board.FORMAT))) if IS_POSSIBLE else None
-        engine = Engine(peers, context.clock, context.random, usage, cache_bytes, boards)
+        engine = Engine(
+            peers, context.clock, context.random, usage, cache_bytes, boards, partial(starved_s, os.getpid())
+        )
         stack.push_async_callback(engine.close)
         sender = deliver_from(stack, engine, context.config, context.clock)
         read_through(stack, engine, context.config, context.clock, context.random)
@@ -274,6 +277,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
             lifecycle_day_ms=round(1000 * context.config.lifecycle.day_s),
             domain=section.domain or None,
             proxies=section.proxies,
+            cache_bytes=cache_bytes,
             metrics=None if context.config.metrics.gateway == "off" else context.exporter.text,
             metrics_token="" if context.config.metrics.gateway == "open" else token_of(context.config),
         )

@@ -12,7 +12,7 @@ from typing import cast
 from objstore.engine.adopting import Adoption
 from objstore.engine.append import Appends
 from objstore.engine.buckets import Buckets
-from objstore.engine.known import BYTES_MAX
+from objstore.engine.convoys import Starved, never_starved
 from objstore.engine.lists import Lists
 from objstore.engine.metering import Guarded, Metered
 from objstore.engine.moving import ObjectKeys
@@ -103,14 +103,17 @@ class Engine(Operations):
         usage: UsageSource | None = None,
         cache_bytes: int = 0,
         boards: Boards | None = None,
+        starved_s: Starved = never_starved,
     ) -> None:
-        """`cache_bytes`: so much of the data that was read lately is kept in memory, and a quarter as much of lists."""
+        """`cache_bytes`: so much of the data that was read lately is kept in memory, and a quarter as much of each,
+        registers and lists."""
         self.peers = peers
         self._reader = BlobReader(peers, cache_bytes)
         self.sources = self._reader.sources
-        self._writer = BlobWriter(peers)
-        listed_bytes = max(BYTES_MAX, cache_bytes // 4)
-        registers = Registers(peers, clock, random, copying=True, boards=boards, listed_bytes=listed_bytes)
+        self._writer = BlobWriter(peers, starved_s)
+        registers = Registers(
+            peers, clock, random, copying=True, boards=boards, room_bytes=cache_bytes // 4, starved_s=starved_s
+        )
         super().__init__(registers, self._writer, self._reader, clock, random, usage)
         self._reachability = Reachability(peers, clock)
         self.reach = self._reachability.check

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TypeAlias
 
+from objstore.engine.convoys import Convoys, Starved, never_starved
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
 from objstore.engine.peers import Peers, ToldBy
@@ -36,6 +37,7 @@ HEDGE_MAX_S = 0.5  # but not longer than this
 _LEARNING = 0.05  # weight of one round in what is usual
 BACKOFF_S = 0.004  # mean first pause after a lost race, doubled per loss
 BACKOFF_MAX_S = 0.25
+FEW_WRITES = 16  # see `Convoys`
 TURN_S = 1.0  # how long a write waits for those of this process that came before it; then it races with them
 
 Machine: TypeAlias = ReadRound | WriteRound | ShortWrite
@@ -66,21 +68,24 @@ class Registers:
         *,
         copying: bool = False,
         boards: Boards | None = None,
-        listed_bytes: int = BYTES_MAX,
+        room_bytes: int = 0,
+        starved_s: Starved = never_starved,
     ) -> None:
         """`copying`: keep what is written, or read with its data, to tell it again while nothing changes; and what it
         takes to write in one round (`_write_short`). `boards`: by which nodes of this machine say that nothing has.
-        `listed_bytes`: so much of what lists have read is kept."""
+        `room_bytes`: for these copies, and as much for what lists have read, if that is more than they have anyway."""
         self._peers = peers
         self._clock = clock
         self._random = random
         self._ballots = BallotClock(int.from_bytes(random.bytes(6), "big") | 1)
         self._ids_ms = 0
         self._usual_s: dict[type, float] = {ReadRound: 0.0, WriteRound: 0.0, ShortWrite: 0.0}
-        self._known = Known(listed_bytes)  # to lists
-        self._vouching = Vouching(peers, partial(self._patience_s, ReadRound), boards) if copying else None
+        self._known = Known(max(BYTES_MAX, room_bytes))  # to lists
+        patience_s = partial(self._patience_s, ReadRound)
+        self._vouching = Vouching(peers, patience_s, boards, room_bytes) if copying else None
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
+        self._convoys = Convoys(FEW_WRITES, starved_s)
         self._turns: dict[RegisterKey, _Turn] = {}  # of keys that are being written here
 
     def peek(self, key: RegisterKey) -> Value | None:
@@ -188,7 +193,10 @@ class Registers:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(TURN_S):
                         mine = await turn.lock.acquire()
-            return await self._race(key, decide, deadline, may_be_short=may_be_short)
+            with self._convoys as leaving:
+                if leaving is not None:
+                    await leaving
+                return await self._race(key, decide, deadline, may_be_short=may_be_short)
         finally:
             if mine:
                 turn.lock.release()

@@ -22,7 +22,7 @@ from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
 from objstore.ports import Boards
-from objstore.register.copies import Copies, Copy
+from objstore.register.copies import BYTES_MAX, Copies, Copy
 from objstore.wire.messages import RegChanged, RegChanges, Reply
 
 BEHIND_MAX = 1000  # changes that a node may be ahead of what was heard of it; it does not remember many more
@@ -43,12 +43,15 @@ class _Round:
 
 
 class Vouching:
-    def __init__(self, peers: Peers, patience_s: Callable[[], float], boards: Boards | None = None) -> None:
+    def __init__(
+        self, peers: Peers, patience_s: Callable[[], float], boards: Boards | None = None, room_bytes: int = 0
+    ) -> None:
+        """`room_bytes`: for copies, if that is more than they have anyway."""
         self._boards = boards
         self._trusted_until: dict[NodeId, float] = {}  # by the clock of the loop
         self._unasked: dict[NodeId, int] = {}
         self._asking: asyncio.TimerHandle | None = None  # them
-        self._copies = Copies()
+        self._copies = Copies(max(BYTES_MAX, room_bytes))
         self._peers = peers
         self._patience_s = patience_s
         self._next: _Round | None = None

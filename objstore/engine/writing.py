@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from itertools import product
 from math import ceil, inf
@@ -19,6 +20,7 @@ from objstore.codec.envelope import EnvelopeHeader, encode_header, shape_of
 from objstore.codec.erasure import Codec, get_codec
 from objstore.codec.stripes import SegmentShape
 from objstore.codec.windows import Outgoing
+from objstore.engine.convoys import Convoys, Starved, never_starved
 from objstore.engine.exact import ExactReader
 from objstore.engine.peers import Peers
 from objstore.engine.placing import Placer
@@ -40,6 +42,8 @@ WINDOW_BYTES = 4 * limits.MIB  # of the body that are coded and sent at once, in
 WIDE_BYTES = 64 * limits.MIB  # the writes of a process share so much for wider windows, which take fewer messages,
 WIDE_S = 0.25  # ... as long as one passes in this time,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much for each node
+CONVOY_BYTES_MAX = 2 * limits.MIB  # a larger segment waits for no others: it is worth a sync of its own
+FEW_SEGMENTS = 4  # see `Convoys`
 SECOND_CHANCE_S = 2.0  # how long a write looks for a node for a shard that found none, while members have leases
 SECOND_CHANCE_PAUSE_S = 0.1
 PROBE_S = 1.0  # a node that just failed shows first that it answers
@@ -67,8 +71,9 @@ class BlobLabel:
 class BlobWriter:
     """Writes blobs under the newest layout. One per process."""
 
-    def __init__(self, peers: Peers) -> None:
+    def __init__(self, peers: Peers, starved_s: Starved = never_starved) -> None:
         self._peers = peers
+        self._convoys = Convoys(FEW_SEGMENTS, starved_s)
         self._discards: set[asyncio.Task[None]] = set()
         self._writing = 0  # segments
 
@@ -103,7 +108,7 @@ class BlobWriter:
                 for windows in writer.windows(lambda: WIDE_BYTES // self._writing):
                     await body.fill(windows.cells)
                     await writer.add(windows, update)
-                absent += [(segment, shard) for shard in await writer.finish()]
+                absent += [(segment, shard) for shard in await writer.finish(self._convoys)]
             except BaseException:
                 await writer.close()
                 self.discard((ref,))
@@ -247,14 +252,17 @@ class SegmentWriter:
             for task in slow:
                 task.cancel()
 
-    async def finish(self) -> list[int]:
+    async def finish(self, convoys: Convoys) -> list[int]:
         """Make every shard durable; returns those that could not be. Raises when fewer than k+1 are, and in time."""
         if self._adding is not None:
             await self._adding
         loop = asyncio.get_running_loop()
         streams = any(isinstance(sink, Stream) for sink in self._sinks)  # those have taken their time already
         deadline = loop.time() + (SECOND_CHANCE_S if streams else limits.OPERATION_TIMEOUT_S)
-        results = await self._finish_sinks(deadline)
+        with convoys if self.shape.length <= CONVOY_BYTES_MAX else nullcontext() as leaving:
+            if leaving is not None:
+                await leaving
+            results = await self._finish_sinks(deadline)
         absent = [shard for shard, done in enumerate(results) if not done]
         if absent:
             await self._second_chances(absent, deadline)

@@ -289,8 +289,11 @@ def test_what_is_noted_of_requests_without_an_answer_is_bounded(rig: Rig, monkey
     assert 0 < len(answers._seen) <= 5 and 0 < len(answers._wanted) <= 5
 
 
-def test_only_what_comes_again_takes_room_and_no_more_than_there_is(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ready, "BYTES_MAX", 10_000)
+@pytest.mark.parametrize(("rig", "least"), [({}, 10_000), ({"cache_bytes": 40_000}, 1)], indirect=["rig"])
+def test_only_what_comes_again_takes_room_and_no_more_than_there_is(
+    rig: Rig, least: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ready, "BYTES_MAX", least)
     kept = rig.gateway.running._server.gateway._ready._answers
     requests = [rig.request(more=f"X-Number: {number}\r\n") for number in range(40)]
     for request in requests:
@@ -300,3 +303,20 @@ def test_only_what_comes_again_takes_room_and_no_more_than_there_is(rig: Rig, mo
         rig.ask(request)
     rig.let_gateway_read()
     assert 0 < sum(answer.weight for answer in kept.values()) <= 10_000
+
+
+def test_answers_that_nobody_wants_any_more_make_room_at_once(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ready, "BYTES_MAX", 20_000)
+    kept = rig.gateway.running._server.gateway._ready._answers
+
+    def ask_for(name: str, count: int) -> int:
+        """Each twice; how many of them are kept."""
+        for request in [rig.request(more=f"X-Name: {name}{number}\r\n") for number in range(count)] * 2:
+            rig.ask(request)
+        rig.let_gateway_read()
+        return sum(f"X-Name: {name}".encode() in one for one in kept)
+
+    assert ask_for("old", 20) >= 5
+    assert ask_for("early", 5) < 3
+    rig.world.clock.ahead_s += ready.UNUSED_MS // 1000
+    assert ask_for("new", 5) == 5

@@ -21,6 +21,7 @@ from objstore.cluster.directory import Directory
 from objstore.cluster.embedded import CoordinatorService, RemoteCoordinator, open_coordinator
 from objstore.cluster.lease import Heartbeat
 from objstore.cluster.port import MAP_KEY, SURVEY_KEY
+from objstore.engine.convoys import never_starved
 from objstore.engine.engine import Engine
 from objstore.engine.peers import Peers
 from objstore.model.cluster import ErasureCode, NodeLease, decode_map, encode_lease
@@ -313,7 +314,8 @@ class SimCluster:
             except Unavailable:
                 continue  # the coordinator is away
         peers = Peers(directory, SimTransport(self.network, process), clock)
-        engine = Engine(peers, clock, self._chance(process), cache_bytes=CACHE_BYTES * (index % 2), boards=self.boards)
+        cache_bytes, starved_s = (CACHE_BYTES, clock.monotonic) if index % 2 else (0, never_starved)
+        engine = Engine(peers, clock, self._chance(process), None, cache_bytes, self.boards, starved_s)
         self.engines[index : index + 1] = [engine]
         self.ready[process] = None
 

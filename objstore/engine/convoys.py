@@ -1,0 +1,75 @@
+"""Writes that leave for the nodes together, while this machine is short of cores.
+
+A node pays for each time that it wakes up and syncs, nearly whatever it then has to store. Where writes leave one by
+one as they come, nodes spend the cores on many small batches, and keep the gateway from making larger ones. So new
+writes wait until few of those before them are still under way: a group commit, one step earlier.
+
+With cores to spare that would only add to the latency of disk and network; then nobody waits. Nothing here decides
+what becomes of a write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+WAITING_TIMES: Final = 4  # as many as are under way: then they leave
+WAIT_S_MAX: Final = 0.1  # those under way may be waiting for a node that hangs
+STARVED_SHARE: Final = 0.1  # of the time without a core: from there on they are short
+LOOK_S: Final = 0.25
+
+Starved: TypeAlias = Callable[[], float]
+"""Seconds, so far, in which this process could have run but others had all cores."""
+
+
+def never_starved() -> float:
+    return 0.0
+
+
+class Convoys:
+    """Of one kind of write. Each of them: `with convoys as leaving`, and await that if it is not None.
+
+    `few`: so many at a time do not wait for each other, as the cores would be idle meanwhile."""
+
+    def __init__(self, few: int, starved_s: Starved) -> None:
+        self._few = few
+        self._starved_s = starved_s
+        self._writes = 0  # those that wait too
+        self._waiting: list[asyncio.Future[None]] = []
+        self._timer: asyncio.TimerHandle | None = None
+        self._looked_at, self._starved_then = float("-inf"), 0.0
+        self._is_short = False
+
+    def __enter__(self) -> asyncio.Future[None] | None:
+        self._writes += 1
+        if self._writes <= self._few or not self._lacks_cores():
+            return None
+        loop = asyncio.get_running_loop()
+        if self._timer is None:
+            self._timer = loop.call_later(WAIT_S_MAX, self._leave)
+        self._waiting.append(loop.create_future())
+        return self._waiting[-1]
+
+    def __exit__(self, *_: object) -> None:
+        self._writes -= 1
+        if waiting := len(self._waiting):
+            under_way = self._writes - waiting
+            if self._writes <= self._few or under_way * WAITING_TIMES <= waiting:
+                self._leave()
+
+    def _leave(self) -> None:
+        assert self._timer is not None
+        self._timer.cancel()
+        waiting, self._waiting, self._timer = self._waiting, [], None
+        for one in waiting:
+            if not one.done():
+                one.set_result(None)
+
+    def _lacks_cores(self) -> bool:
+        now = asyncio.get_running_loop().time()
+        if now - self._looked_at >= LOOK_S:
+            starved_s = self._starved_s()
+            self._is_short = starved_s - self._starved_then > STARVED_SHARE * (now - self._looked_at)
+            self._looked_at, self._starved_then = now, starved_s
+        return self._is_short
