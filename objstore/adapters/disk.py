@@ -210,7 +210,10 @@ def _say_not_direct(why: str) -> None:
     """Once for each reason."""
     import logging  # not at the top: `objstore status` starts without it
 
-    text = "This disk refuses O_DIRECT (%s): large fragments go through the page cache, for more CPU."
+    text = (
+        "The system refuses O_DIRECT (%s): large fragments go through the page cache, as safely but for more CPU. "
+        "To avoid it, keep the data folder on ext4 or XFS, with /proc mounted and open files to spare."
+    )
     logging.getLogger(__name__).warning(text, why)
 
 
