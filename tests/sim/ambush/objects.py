@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import count
 
 from objstore.engine.engine import Engine
 from objstore.engine.types import WriteCondition
@@ -43,31 +44,33 @@ async def _create(cluster: SimCluster, engine: Engine, key: str, body: bytes) ->
 
 
 def unknown(seed: int) -> list[str]:
-    """So many messages are lost that writes end without an answer. What of them is there is there as a whole."""
+    """From some moment of a write on its requests get through and their answers do not: each write is cut later than
+    the one before, until one has ended by then. What of them is there is there as a whole.
+
+    One at a time: after many lost answers a gateway would take all nodes for dead, and send them nothing more."""
 
     async def main() -> list[str]:
         async with SimCluster(seed, nodes=6, repairer_count=1) as cluster:
-            random = cluster.random
-            await cluster.engines[0].create_bucket("b")
-            bodies = {f"k{number}": random.randbytes(random.choice((40_000, 300_000))) for number in range(12)}
-
-            async def one(key: str) -> None:
+            engine = cluster.engines[0]
+            await engine.create_bucket("b")
+            unanswered: dict[str, bytes] = {}
+            for step in count():
+                key, body = f"k{step}", cluster.random.randbytes(cluster.random.choice((40_000, 300_000)))
+                writing = asyncio.ensure_future(put(engine, "b", key, body))
+                if (await asyncio.wait([writing], timeout=0.001 * step))[0]:
+                    writing.result()
+                    break
+                cluster.network.blocked = {(machine.name, "gateway1") for machine in cluster.machines}
                 try:
-                    await put(random.choice(cluster.engines), "b", key, bodies[key])
+                    await writing
                 except ObjstoreError:
-                    return
-
-            tasks = [asyncio.ensure_future(one(key)) for key in bodies]
-            await asyncio.sleep(random.uniform(0.003, 0.02))
-            links = [(gateway, machine.name) for gateway in ("gateway1", "gateway2") for machine in cluster.machines]
-            cluster.network.blocked = {(b, a) for a, b in links}  # answers get lost, requests get through
-            await asyncio.gather(*tasks)
-            cluster.network.blocked = set()
-            await asyncio.sleep(5.0)
+                    unanswered[key] = body
+                cluster.network.blocked = set()
+                await asyncio.sleep(10.0)
             wrong = []
-            for key, body in bodies.items():
+            for key, body in unanswered.items():
                 try:
-                    if await fetch(cluster.engines[0], "b", key) != body:
+                    if await fetch(engine, "b", key) != body:
                         wrong.append(f"{key} has wrong bytes")
                 except NoSuchKey:
                     continue

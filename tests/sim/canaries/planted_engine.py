@@ -76,7 +76,7 @@ CANARIES = (
         ),
         "ambush unknown",
         "INV-7: fragments are deleted although the write may have happened",
-        limit=200,
+        limit=5,
     ),
     Canary(
         "condition outside the change",
