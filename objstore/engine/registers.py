@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TypeAlias
 
+from objstore.engine.batching import ReadBatches
 from objstore.engine.convoys import Convoys, Starved, never_starved
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
@@ -83,6 +84,7 @@ class Registers:
         self._known = Known(max(BYTES_MAX, room_bytes))  # to lists
         patience_s = partial(self._patience_s, ReadRound)
         self._vouching = Vouching(peers, patience_s, boards, room_bytes) if copying else None
+        self._batches = ReadBatches(peers, patience_s)
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
         self._convoys = Convoys(FEW_WRITES, starved_s)
@@ -101,7 +103,17 @@ class Registers:
             vouched = await self._vouching.read(key.pack(), self._tag(key))
             if vouched is not None:
                 return vouched
-        deadline = self._clock.monotonic() + limits.OPERATION_TIMEOUT_S
+        began = self._clock.monotonic()
+        if self._vouching is not None and with_data:
+            target = self._target(key)
+            majority, _ = majority_first(target.sets, self._quick(target), self._ballots.proposer)
+            agreed = await self._batches.read(target, majority)
+            if agreed is not None:
+                self._took(ReadRound, began)
+                if agreed.marks:
+                    self._vouching.keep(target.key, target.tag, agreed.value, agreed.marks)
+                return agreed.value
+        deadline = began + limits.OPERATION_TIMEOUT_S
         attempt = 0
         while True:
             topology = self._peers.topology
@@ -301,10 +313,9 @@ class Registers:
         """A full replica refuses what a read writes back under a ballot that it did not promise. A round of its own
         asks for the promise, and may then settle what is there."""
         target = self._target(key)
-        up = self._peers.are_up(members(target.sets))
         copying = self._vouching is not None and with_data
         asker = self._ballots.proposer if copying else 0  # as in `_best`
-        machine = ReadRound(target, with_data=with_data, preferred=up, marked=copying, asker=asker)
+        machine = ReadRound(target, with_data=with_data, preferred=self._quick(target), marked=copying, asker=asker)
         try:
             outcome = await self._run(machine, deadline)
         except InsufficientStorage:
@@ -328,6 +339,12 @@ class Registers:
         """Whom this process asks for changes if it can: the fewer they are for all keys, the less it costs."""
         up = self._peers.are_up(members(target.sets))
         return majority_first(target.sets, up, self._ballots.proposer)[0]
+
+    def _quick(self, target: Target) -> tuple[bool, ...]:
+        """Of each of its acceptors, whether he is up and has kept no read waiting."""
+        nodes, late = members(target.sets), self._batches.late
+        up = self._peers.are_up(nodes)
+        return tuple([is_up and node not in late for is_up, node in zip(up, nodes, strict=True)]) if late else up
 
     def _tag(self, key: RegisterKey) -> int:
         topology = self._peers.topology
@@ -364,6 +381,9 @@ class Registers:
         """How long a majority may take."""
         return min(max(HEDGE_S, HEDGE_USUAL * self._usual_s[kind]), HEDGE_MAX_S)
 
+    def _took(self, kind: type, began: float) -> None:
+        self._usual_s[kind] += _LEARNING * (self._clock.monotonic() - began - self._usual_s[kind])
+
     async def _run(self, machine: Machine, deadline: float) -> Done | Retry:
         """Drive one round to its outcome. Of answers that come later only the marks of accepts count."""
         began, kind = self._clock.monotonic(), type(machine)
@@ -373,7 +393,7 @@ class Registers:
             await running.finished
         finally:
             running.stop()
-            self._usual_s[kind] += _LEARNING * (self._clock.monotonic() - began - self._usual_s[kind])
+            self._took(kind, began)
             self._ballots.observe(machine.highest)
         if machine.outcome is Retry.LOST and running.full is not None:
             if isinstance(machine, WriteRound) and machine.may_have_happened:

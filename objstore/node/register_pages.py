@@ -14,10 +14,25 @@ from objstore.node import register_rows as rows
 from objstore.node.index import successor
 from objstore.node.register_changes import Totals
 from objstore.node.register_rows import Held
-from objstore.ports import KV, Scans
+from objstore.ports import KV, Buffer, Scans
 from objstore.register.acceptor import NONE
 from objstore.register.scan import digest_of
-from objstore.wire.messages import Page, PageAsk, RegLook, RegLooked, RegPages, RegPull, RegPulled, RegScan, RegScanned
+from objstore.wire.messages import (
+    Page,
+    PageAsk,
+    RegLook,
+    RegLooked,
+    RegPages,
+    RegPull,
+    RegPulled,
+    RegRead,
+    RegReads,
+    RegScan,
+    RegScanned,
+    RegState,
+    RegStates,
+    Reply,
+)
 
 _NO_PAGE = Page(b"")
 _AHEAD = 8  # read that many more rows than asked for, since some do not count
@@ -51,6 +66,24 @@ def scan_page(kv: Scans, values: KV, request: RegScan) -> RegScanned:
         listings.append(listing)
         size += weight
     return RegScanned(names, bytes(ballots), listings, states, False)
+
+
+def read_many(
+    read: Callable[[RegRead, Buffer], tuple[Reply, Buffer] | None], request: RegReads, payload: Buffer
+) -> tuple[RegStates, bytes]:
+    """`read`: as a node answers one at once. Those behind which the reply would be too long are left out."""
+    states: list[RegState | None] = []
+    datas: list[Buffer] = []
+    size = 0
+    for one in request.reads:
+        state, data = (read(one, b"") if size < limits.SCAN_BYTES_MAX else None) or (None, b"")
+        if isinstance(state, RegState):
+            size += len(state.listing) + len(state.state) + len(data)
+        else:
+            state = None
+        states.append(state)
+        datas.append(data)
+    return RegStates(states, list(map(len, datas))), b"".join(datas)
 
 
 def look_at(request: RegLook, totals: Totals, find: Callable[[bytes], Held]) -> RegLooked:

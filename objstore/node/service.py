@@ -31,6 +31,7 @@ from objstore.node.parts import Parts
 from objstore.node.parts import recover as recover_parts
 from objstore.node.puts import Puts
 from objstore.node.quarantine import Bounds
+from objstore.node.register_pages import read_many
 from objstore.node.scrub import Scrub, Source
 from objstore.node.scrub_place import Places
 from objstore.node.scrub_sources import Fragments, IndexRows, JournalRecords
@@ -53,7 +54,7 @@ RECORD_FILES_MIN = 32  # files of the record journal that a node has room for
 
 INCOMING = (msg.FragPut, msg.FragOpen, msg.FragCommit)
 CLIENT_CALLS = frozenset(
-    (msg.RegRead, msg.RegChanges, msg.RegPrepare, msg.RegAccept, msg.FragRead, msg.FragPut, msg.FragOpen)
+    (msg.RegRead, msg.RegReads, msg.RegChanges, msg.RegPrepare, msg.RegAccept, msg.FragRead, msg.FragPut, msg.FragOpen)
 )
 """What operations of clients consist of, unless it is backfill."""
 
@@ -208,18 +209,7 @@ class NodeService:
         self.coordinator_away_ms: Callable[[], int] = lambda: 0  # set by whoever follows it for this node
         self._boot = boot
         self._demand = parts.demand
-        self._quick: dict[type, _Quick] = {
-            msg.RegRead: registers.read,
-            msg.RegPrepare: registers.prepare,
-            msg.RegAccept: registers.accept,
-            msg.RegReserve: registers.reserve,
-            msg.RegPages: registers.vouch,
-            msg.RegChanges: registers.tell_changes,
-            msg.RegLook: registers.look,
-            msg.FragRead: parts.reads.begin,
-            msg.FragPut: self._take_small,
-            msg.FragChanges: fragments.changes.tell,
-        }
+        self._quick = self._quick_handlers(parts)
         self._handlers: dict[type, _Handler] = {
             msg.Ping: self._ping,
             msg.RegRead: registers.read_later,
@@ -254,6 +244,22 @@ class NodeService:
         self._tasks = [loop.create_task(self._tick_forever())]
         if scrub is not None:
             self._tasks.append(loop.create_task(scrub.run()))
+
+    def _quick_handlers(self, parts: Parts) -> dict[type, _Quick]:
+        registers = parts.registers
+        return {
+            msg.RegRead: registers.read,
+            msg.RegReads: partial(read_many, registers.read),
+            msg.RegPrepare: registers.prepare,
+            msg.RegAccept: registers.accept,
+            msg.RegReserve: registers.reserve,
+            msg.RegPages: registers.vouch,
+            msg.RegChanges: registers.tell_changes,
+            msg.RegLook: registers.look,
+            msg.FragRead: parts.reads.begin,
+            msg.FragPut: self._take_small,
+            msg.FragChanges: parts.fragments.changes.tell,
+        }
 
     @property
     def has_lost_records(self) -> bool:

@@ -22,6 +22,12 @@ class RegRead(Message, frozen=True):
     marked: bool = False
 
 
+class RegReads(Message, frozen=True):
+    """Several at once, as far as they can be answered without waiting."""
+
+    reads: Annotated[list[RegRead], Meta(max_length=limits.READS_AT_ONCE_MAX)]
+
+
 class RegPrepare(Message, frozen=True):
     """`with_data`: the grant brings Value.data along."""
 
@@ -65,6 +71,13 @@ class RegState(Message, frozen=True):
     floor: PackedBallot = NO_BALLOT
     full: bool = False
     mark: Count = 0
+
+
+class RegStates(Message, frozen=True):
+    """Answer to RegReads, in their order; None: this one has to be asked alone. The payload is their data in a row."""
+
+    states: list[RegState | None]
+    data_lengths: list[Count]
 
 
 class RegAccepted(Message, frozen=True):
@@ -307,6 +320,7 @@ class RecDone(Message, frozen=True):
 
 RegisterRequest: TypeAlias = (
     RegRead
+    | RegReads
     | RegPrepare
     | RegReserve
     | RegAccept
@@ -326,6 +340,7 @@ RegisterRequest: TypeAlias = (
 
 RegisterReply: TypeAlias = (
     RegState
+    | RegStates
     | RegAccepted
     | RegRefused
     | RegStale

@@ -66,6 +66,14 @@ CANARIES = (
         quick=True,
     ),
     Canary(
+        "batch believes the first",
+        "objstore.engine.batching",
+        (Edit("        if other.accepted != one.accepted:\n", "        if False:\n"),),
+        "sim",
+        "a read in a batch returns what one acceptor of its majority reports, whatever the others do",
+        limit=30,
+    ),
+    Canary(
         "discarded after an unknown outcome",
         OBJECTS,
         (

@@ -11,7 +11,7 @@ from objstore.engine.engine import Engine
 from objstore.engine.peers import ToldBy
 from objstore.model.errors import NoSuchBucket, QuorumLost
 from objstore.model.ids import NodeId
-from objstore.wire.messages import RegRead, Request
+from objstore.wire.messages import RegRead, RegReads, Request
 from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -174,6 +174,6 @@ def test_writes_do_not_read_a_bucket_again_that_another_gateway_has_made(
             monkeypatch.setattr(two.peers, "send", noting)
             for number in range(5):
                 await two.put_object("b", f"k{number}", body(b"x"), 1, {})
-            assert sent and RegRead not in sent
+            assert sent and RegRead not in sent and RegReads not in sent
 
     run(main, 4)
