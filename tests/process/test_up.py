@@ -217,6 +217,7 @@ def test_ctrl_c_ends_a_cluster_in_the_foreground_without_a_traceback(tmp_path: P
         [sys.executable, "-m", "objstore", "up", "--data", str(data), "--port", "0", *FEW],
         env={**os.environ, "XDG_STATE_HOME": str(tmp_path), "PYTHONPATH": str(ROOT)},
         cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # a shell's background jobs ignore it
     ) as up:  # fmt: skip
         assert up.stdout is not None and up.stderr is not None
         for line in up.stdout:
