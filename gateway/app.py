@@ -11,23 +11,23 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, nullcontext
 from itertools import count
 
+import msgspec
 from aiohttp import web
 
 from gateway import access_log, pages
 from gateway.handlers import HANDLERS, cors
 from gateway.handlers.access import Access
 from gateway.handlers.call import Call, Trace
-from gateway.handlers.callers import Caller, authenticate
-from gateway.handlers.repeats import Reading, Repeats
+from gateway.handlers.callers import authenticate
 from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empty, failure, resource, stamp
 from gateway.handlers.sts import answer as answer_sts
+from gateway.plain import PlainReads, Reading
 from gateway.port import Engine
 from gateway.proxies import Proxies
-from gateway.ready import ReadyAnswers
+from gateway.ready import Answer, Looking, ReadyAnswers
 from gateway.s3 import sts
 from gateway.s3.answers import http_date
 from gateway.s3.cors import ORIGIN
@@ -43,7 +43,17 @@ from objstore.model.errors import NoSuchKey
 from objstore.model.traffic import Traffic
 
 STRANGERS_PERCENT = 75  # of the requests in flight, at most, are of clients that have not signed
+PLAIN_BYTES_MAX = 4096  # a longer request is left to the parser
 CLIENT_GONE = "ClientGone"  # in the log only
+_KNOWN = nullcontext()
+
+
+class Begun(msgspec.Struct, frozen=True):
+    """A plain read that has no answer yet."""
+
+    asked: Reading
+    began: float  # monotonic seconds
+    looking: Looking | None = None  # set: it is in flight until `looked` answers it, or `handle`, or it is `let_go`
 
 
 class Gateway:
@@ -55,8 +65,8 @@ class Gateway:
         self.draining = False
         self.traffic = Traffic()
         self._signing_keys = SigningKeys()
-        self._repeats = Repeats()
-        self._ready = ReadyAnswers(engine, settings, self._signing_keys)
+        self._plain = PlainReads(settings, self._signing_keys)
+        self._ready = ReadyAnswers(engine, settings)
         self._proxies = Proxies(settings.proxies)
         self._request_numbers = count(int.from_bytes(settings.random.bytes(8)))
         self._busy: set[web.RequestHandler] = set()  # connections with a request in flight; one each
@@ -84,33 +94,68 @@ class Gateway:
     def _is_draining(self) -> bool:
         return self.draining
 
-    def ready_answer(self, request: bytes, remote: str) -> bytes | None:
-        """The whole response, counted and logged; None: this request has to be handled."""
-        if self.draining or self._proxies.is_proxy(remote):
+    def at_once(self, connection: web.RequestHandler, request: bytes, remote: str) -> bytes | Begun | None:
+        """The whole response, counted and logged. Else this request has to be handled, unless `looked` answers it."""
+        if len(request) > PLAIN_BYTES_MAX or not request.startswith((b"GET ", b"HEAD ")):
             return None
         clock = self.settings.clock
         began, now_ms = clock.monotonic(), clock.wall_ms()
-        answer = self._ready.find(request, now_ms)
+        is_handled = self.draining or self._proxies.is_proxy(remote)
+        answer = None if is_handled else self._ready.find(request, now_ms)
+        if answer is not None:
+            return self._render(answer, remote, began, now_ms)
+        asked = self._plain.read(request, now_ms / 1000)
+        if asked is None:
+            return None
+        may_wait = asked.caller.principal is not None and len(self._busy) < self.settings.requests_max
+        made = None if is_handled else self._ready.make(request, asked, now_ms, may_wait=may_wait)
+        if isinstance(made, Answer):
+            return self._render(made, remote, began, now_ms)
+        if made is not None:
+            self._busy.add(connection)
+            self.traffic.in_flight = len(self._busy)
+        return Begun(asked, began, made)
+
+    def looked(self, connection: web.RequestHandler, begun: Begun, remote: str) -> bytes | None:
+        """As `at_once`, when its task is done."""
+        looking = begun.looking
+        assert looking is not None
+        if self.draining or looking.task.cancelled() or looking.task.exception() is not None:
+            return None
+        answer = self._ready.of(begun.asked, looking.bucket, looking.task.result())
         if answer is None:
             return None
-        request_id, grounds, seconds = self._new_id(), answer.grounds, clock.monotonic() - began
-        self.traffic.count(grounds.operation, answer.status, seconds, seconds, 0, answer.length)
+        self.let_go(connection)
+        return self._render(answer, remote, begun.began, self.settings.clock.wall_ms())
+
+    def let_go(self, connection: web.RequestHandler) -> None:
+        """Its request is in flight no more."""
+        self._busy.discard(connection)
+        self.traffic.in_flight = len(self._busy)
+        if self._idle is not None and not self._busy:
+            self._idle.set()
+
+    def _render(self, answer: Answer, remote: str, began: float, now_ms: int) -> bytes:
+        request_id, seconds = self._new_id(), self.settings.clock.monotonic() - began
+        self.traffic.count(answer.operation, answer.status, seconds, seconds, 0, answer.length)
         access_log.write(
-            logging.INFO, now_ms, request_id, remote, grounds.auth.access_key, answer.method, answer.path,
-            grounds.operation, answer.status, seconds=seconds, bytes_out=answer.length,
+            logging.INFO, now_ms, request_id, remote, answer.auth.access_key, answer.method, answer.path,
+            answer.operation, answer.status, seconds=seconds, bytes_out=answer.length,
         )  # fmt: skip
         return answer.render(request_id, now_ms)
 
-    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Never raises, except cancellation."""
+    async def handle(self, request: web.BaseRequest, begun: Begun | None = None) -> web.StreamResponse:
+        """`begun`: what `at_once` has made of this request. Never raises, except cancellation."""
         request = self._proxies.client_of(request)
-        connection, busy, traffic = request.protocol, self._busy, self.traffic
+        connection = request.protocol
         trace = self.new_trace(request.remote or "")
-        busy.add(connection)
-        traffic.in_flight = len(busy)
+        if begun is not None:
+            trace.started = begun.began
+        self._busy.add(connection)
+        self.traffic.in_flight = len(self._busy)
         try:
             try:
-                response = await self._serve(request, trace)
+                response = await self._serve(request, trace, begun)
             except Exception as error:  # noqa: BLE001  the root of the request: everything unforeseen is logged there
                 response = self._failed(request, trace, error)
             clock = self.settings.clock
@@ -126,18 +171,13 @@ class Gateway:
             return response
         finally:
             trace.mark.request_id = ""
-            busy.discard(connection)
-            traffic.in_flight = len(busy)
-            if self._idle is not None and not busy:
-                self._idle.set()
+            self.let_go(connection)
 
-    async def _serve(self, request: web.BaseRequest, trace: Trace) -> web.StreamResponse:
+    async def _serve(self, request: web.BaseRequest, trace: Trace, begun: Begun | None) -> web.StreamResponse:
         settings, method = self.settings, request.method
         now_ms = settings.clock.wall_ms()
-        if len(self._busy) <= settings.requests_max:
-            known = await self._repeats.find(request, settings.keys, settings.identities, now_ms / 1000)
-            if known is not None:
-                return await self._answer(request, trace, *known, now_ms)
+        if begun is not None and len(self._busy) <= settings.requests_max:
+            return await self._answer(request, trace, begun.asked, now_ms, begun.looking)
         headers = collect_headers(request.raw_headers)
         if "expect" in headers:
             trace.awaits_continue = request.version >= (1, 1) and request.headers["Expect"].lower() == "100-continue"
@@ -168,12 +208,7 @@ class Gateway:
         all_headers = effective_headers(headers, target.query)
         signed = caller.principal is not None
         operation = route(method, target.bucket, target.key, target.query, all_headers, signed=signed)
-        reading = Reading(target, all_headers, auth, operation)
-        if not signed:
-            with self._stranger():
-                return await self._answer(request, trace, reading, caller, now_ms)
-        self._repeats.keep(request, reading, caller)
-        return await self._answer(request, trace, reading, caller, now_ms)
+        return await self._answer(request, trace, Reading(method, target, all_headers, auth, caller, operation), now_ms)
 
     @contextmanager
     def _stranger(self) -> Iterator[None]:
@@ -188,24 +223,24 @@ class Gateway:
             self._strangers -= 1
 
     async def _answer(
-        self, request: web.BaseRequest, trace: Trace, asked: Reading, caller: Caller, now_ms: int
+        self, request: web.BaseRequest, trace: Trace, asked: Reading, now_ms: int, looking: Looking | None = None
     ) -> web.StreamResponse:
         target, headers, auth, operation = asked.target, asked.headers, asked.auth, asked.operation
-        trace.mark.principal = auth.access_key
-        trace.operation = operation.value
-        check_expected_owner(headers)
-        grounds = self._ready.grounds(request, asked, caller, now_ms)
-        access = Access(self.engine, request, target, headers, auth, caller, now_ms)
-        await access.check_operation(operation)
-        call = Call(self.engine, self.settings, request, trace, target, headers, auth, operation, access)
-        try:
-            response = await HANDLERS[operation](call)
-        except NoSuchKey:
-            await access.may_know(operation)
-            raise
-        if grounds is not None and trace.may_be_kept and isinstance(response, Whole) and not access.was_conditional:
-            response.keep = partial(self._ready.keep, grounds)
-        return response
+        with self._stranger() if asked.caller.principal is None else _KNOWN:
+            trace.mark.principal = auth.access_key
+            trace.operation = operation.value
+            check_expected_owner(headers)
+            access = Access(self.engine, request, target, headers, auth, asked.caller, now_ms)
+            if looking is None:
+                await access.check_operation(operation)
+            else:
+                access.was_checked(looking.bucket, looking.result)
+            call = Call(self.engine, self.settings, request, trace, target, headers, auth, operation, access)
+            try:
+                return await HANDLERS[operation](call)
+            except NoSuchKey:
+                await access.may_know(operation)
+                raise
 
     def _failed(self, request: web.BaseRequest, trace: Trace, error: Exception) -> web.StreamResponse:
         """An error document, or a broken connection when a response is already on its way."""

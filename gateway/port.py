@@ -65,6 +65,9 @@ class Engine(Protocol):
     async def get_bucket(self, name: str, *, fresh: bool = True) -> BucketInfo:
         """Without `fresh` the answer may be some seconds old."""
 
+    def peek_bucket(self, name: str) -> BucketInfo | None:
+        """As `get_bucket` without `fresh`; None where that raises, or would have to wait."""
+
     async def configure_bucket(self, name: str, edit: Callable[[BucketState], BucketState]) -> BucketInfo:
         """`edit` is pure, may run several times, and may raise what is to be raised."""
 
@@ -110,8 +113,8 @@ class Engine(Protocol):
         object, and it is made with these `headers` and `tags`. `finish` gives the checksums of the whole.
         InvalidWriteOffset, TooManyParts, NotAppendable (versioned)."""
 
-    def watch(self, bucket: str, key: str) -> Watch | None:
-        """None: a change of this object could not be told without waiting."""
+    def watch(self, bucket: str, key: str, version_id: str | None = None) -> tuple[ObjectInfo, Watch] | None:
+        """What `head_object` says. None: it raises; or that, or a change of it, could not be told without waiting."""
 
     def is_unchanged(self, watch: Watch) -> bool:
         """True: `head_object`, and `get_bucket` without `fresh`, say now what they have said since the watch began."""

@@ -1,7 +1,7 @@
 """The gateway's HTTP server: listening, connections and their end, on aiohttp's low-level `web.Server`.
 
 Where a request begins, its connection may go to another process (`gateway.sharing`), or it may have a ready answer
-(`gateway.ready`). All others are parsed and go to `gateway.app`.
+(`gateway.plain`, `gateway.ready`). All others are parsed and go to `gateway.app`.
 """
 
 from __future__ import annotations
@@ -11,14 +11,16 @@ import contextlib
 import logging
 import socket
 import ssl
+from collections.abc import Awaitable
 from dataclasses import dataclass
-from typing import Any
+from functools import partial
+from typing import Any, cast
 
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
-from gateway.app import Gateway
-from gateway.handlers.responses import Whole, failure, stamp
+from gateway.app import Begun, Gateway
+from gateway.handlers.responses import failure, stamp
 from gateway.intake import Lender
 from gateway.port import Engine
 from gateway.s3.answers import http_date
@@ -28,12 +30,40 @@ from gateway.sharing import LOST, Line, Sharing, left_of_request
 from objstore.model.errors import ConfigError
 from objstore.model.traffic import Traffic
 
+_log = logging.getLogger("gateway")
+
 LINE_BYTES_MAX = 16 * 1024  # request line: a key of 1024 bytes, percent-encoded, and a presigned query
 HEADER_BYTES_MAX = 16 * 1024  # one header
 HEADERS_MAX = 256
 READ_BUFFER_BYTES = 64 * 1024  # twice this is read of a body that nobody has asked for yet
 BACKLOG = 1024
+_BUG = "a bug: no ready answer could be made, so the request is handled"
 _LOOPBACK = ("127.0.0.1", "::1")
+
+
+class _Outbox:
+    """Ready answers leave together at the end of a turn of the loop: each write wakes a client, and whatever the
+    interpreter does after that finds its caches cold. A client that is alone does not wait."""
+
+    def __init__(self) -> None:
+        self.waiting: dict[asyncio.Transport, bytes] = {}
+        self._last: asyncio.Transport | None = None
+
+    def put(self, transport: asyncio.Transport, response: bytes) -> None:
+        """Whoever does anything else with this transport sends first, if it is `waiting`."""
+        if not self.waiting:
+            if transport is self._last:
+                transport.write(response)
+                return
+            asyncio.get_running_loop().call_soon(self.send)
+        self._last = transport
+        self.waiting[transport] = response
+
+    def send(self) -> None:
+        waiting, self.waiting = self.waiting, {}
+        for transport, response in waiting.items():
+            if not transport.is_closing():
+                transport.write(response)
 
 
 class _Connection(Lender):
@@ -41,16 +71,19 @@ class _Connection(Lender):
 
     `begin`: the first bytes of a request that another process has read."""
 
-    __slots__ = ("_answered", "_begin", "_gateway", "_has_begun", "_remote")
+    __slots__ = ("_answered", "_begin", "_begun", "_gateway", "_has_begun", "_held", "_outbox", "_remote")
 
-    def __init__(self, gateway: Gateway, manager: web.Server, begin: bytes, **options: Any) -> None:
+    def __init__(self, manager: _Server, begin: bytes, **options: Any) -> None:
         super().__init__(manager, **options)
-        self._gateway = gateway
+        self._gateway = manager.gateway
+        self._outbox = manager.outbox
         self._begin = begin
         self._intake = None
         self._left = 0  # bytes of the request that are still to come, or LOST
         self._has_begun = False  # to wait for requests
         self._answered = 0  # of the requests that were parsed; not one after which the connection ends
+        self._begun: Begun | None = None  # the next request to be handled
+        self._held = b""  # that one, while it is kept from the parser: it may have a ready answer soon
         self._remote = ""
 
     async def start(self) -> None:
@@ -71,6 +104,7 @@ class _Connection(Lender):
 
     def data_received(self, data: bytes) -> None:
         sharing, transport = self._gateway.sharing, self.transport
+        self._catch_up()
         if data and transport is not None:
             if self._left:
                 self._left = max(LOST, self._left - len(data)) if self._left > 0 else LOST
@@ -86,12 +120,68 @@ class _Connection(Lender):
         """Not before earlier ones are answered, nor to a client that does not read."""
         if self._answered != self._request_count or self._paused or self._close:
             return False
-        response = self._gateway.ready_answer(request, self._remote)
-        if response is None:
+        try:
+            outcome = self._gateway.at_once(self, request, self._remote)
+        except Exception:  # noqa: BLE001  else the client would wait for ever
+            _log.exception(_BUG)
             return False
-        transport.write(response)
-        self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+        if isinstance(outcome, bytes):
+            self._send(transport, outcome)
+            return True
+        self._begun = outcome
+        if outcome is None or outcome.looking is None:
+            return False
+        self._held = request
+        outcome.looking.task.add_done_callback(partial(self._looked, outcome))
         return True
+
+    def _looked(self, begun: Begun, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled():
+            task.exception()  # is the handler's to tell, if there will be one
+        if self._begun is not begun or not self._held or self.transport is None:
+            return
+        try:
+            response = self._gateway.looked(self, begun, self._remote)
+        except Exception:  # noqa: BLE001  else the client would wait for ever
+            _log.exception(_BUG)
+            response = None
+        if response is None:
+            self._catch_up()
+        else:
+            self._begun, self._held = None, b""
+            self._send(self.transport, response)
+
+    def _send(self, transport: asyncio.Transport, response: bytes) -> None:
+        self._outbox.put(transport, response)
+        self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+
+    def _catch_up(self) -> None:
+        """Before anything else happens here, all is as if there were no ready answers: what was answered is written,
+        and what was not is parsed."""
+        if self._held:
+            request, self._held = self._held, b""
+            super().data_received(request)
+        elif self.transport in self._outbox.waiting:
+            self._outbox.send()
+
+    def _process_keepalive(self) -> None:
+        self._catch_up()
+        super()._process_keepalive()
+
+    def force_close(self) -> None:
+        self._catch_up()
+        super().force_close()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        begun, self._begun, self._held = self._begun, None, b""
+        if begun is not None and begun.looking is not None:
+            begun.looking.task.cancel()
+            self._gateway.let_go(self)
+        super().connection_lost(exc)
+
+    def handle(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
+        begun, self._begun = self._begun, None
+        return self._gateway.handle(request, begun)
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
@@ -100,13 +190,12 @@ class _Connection(Lender):
         resp, is_gone = await super().finish_response(request, resp, start_time)
         if resp.keep_alive and not is_gone:
             self._answered += 1
-            if isinstance(resp, Whole) and resp.keep is not None:
-                resp.keep(request, resp)
         return resp, is_gone
 
     def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp always closes
         """True: the client has closed its direction after a whole request, and still gets its answer (RFC 9112, 9.6).
         TLS has no such half."""
+        self._catch_up()
         if self.transport is None or self.transport.get_extra_info("ssl_object") is not None:
             return False
         if self._is_waiting() or not (self._has_begun or self._messages):
@@ -159,11 +248,12 @@ def _send_unpaced(transport: asyncio.BaseTransport) -> None:
 
 class _Server(web.Server):
     def __init__(self, gateway: Gateway, **options: Any) -> None:
-        super().__init__(gateway.handle, **options)
+        super().__init__(lambda request: cast(_Connection, request.protocol).handle(request), **options)
         self.gateway = gateway
+        self.outbox = _Outbox()
 
     def __call__(self, begin: bytes = b"") -> web.RequestHandler:
-        return _Connection(self.gateway, self, begin, loop=self._loop, **self._kwargs)
+        return _Connection(self, begin, loop=self._loop, **self._kwargs)
 
 
 def make_server(engine: Engine, settings: GatewaySettings) -> _Server:
@@ -216,7 +306,7 @@ class RunningGateway:
             async with asyncio.timeout(grace_s):
                 await gateway.wait_idle()
         except TimeoutError:
-            logging.getLogger("gateway").warning("requests still in flight after %.0f s are cut off", grace_s)
+            _log.warning("requests still in flight after %.0f s are cut off", grace_s)
         await self._server.shutdown(1.0)
         if self._listener is not None:
             await self._listener.wait_closed()

@@ -11,7 +11,7 @@ What policies ask is collected only if there is a policy to ask, and tags of an 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 from aiohttp import web
 
@@ -63,8 +63,8 @@ class Access:
         self._now_ms = now_ms
         self._context: dict[str, tuple[str, ...]] | None = None
         self.bucket: BucketInfo | None = None  # that was looked at last, as of the check of this request
-        self._asked: list[Policy] = []
         self._seen: dict[_Name, tuple[ObjectInfo, str]] = {}  # whose ACL allows what no policy does, with which grant
+        self._looking: Callable[[], Awaitable[ObjectInfo]] | None = None
 
     async def check_operation(self, operation: Operation) -> None:
         """Before the handler. S3Error AccessDenied."""
@@ -74,10 +74,9 @@ class Access:
         for need in needs(operation, target.bucket, target.key, target.query, self._headers):
             await self.check(need)
 
-    @property
-    def was_conditional(self) -> bool:
-        """Whether the same request might be decided otherwise at another time, or from another place."""
-        return any(policy.is_conditional for policy in self._asked)
+    def was_checked(self, bucket: BucketInfo, looking: Callable[[], Awaitable[ObjectInfo]]) -> None:
+        """In place of `check_operation`: `may_always_read` has allowed it, and its object is being looked up."""
+        self.bucket, self._looking = bucket, looking
 
     async def may_know(self, operation: Operation) -> None:
         """That an object is not there is told only to those who may list the bucket. S3Error AccessDenied."""
@@ -110,40 +109,18 @@ class Access:
             return _ROOT_MAY, ""
         context = await self._context_of(need, tags, of_bucket)
         request = Request(need.action, need.resource, caller.principal, context)
-        found = policies.decide([("the policy of the bucket", of_bucket)], request) if of_bucket else Decision()
-        if found.denied:
-            return found, ""
-        if caller.principal is None:
-            why = "no statement of the policy of the bucket allows it to everybody"
-            if found.allowed and of_bucket and block.restrict_buckets and policies.is_public(of_bucket):
-                found, why = Decision(), "the public access block of the bucket does not let its policy reach anybody"
-            return found if found.allowed else await self._by_acl(need), why
-        if caller.is_root:
-            return _ROOT_MAY, ""
-        own = policies.decide(caller.policies, request)
-        if own.denied:
-            return own, ""
-        decision = own if own.allowed else found if found.allowed else await self._by_acl(need)
-        if caller.limits:
-            limit = policies.decide(caller.limits, request)
-            if limit.denied:
-                return limit, ""
-            if not limit.allowed and not (of_bucket and policies.names_session(of_bucket, request)):
-                return Decision(), f"no session policy allows the {need.action} action"
-        return decision, "no statement of a policy of the user, the role or the bucket allows it"
+        decision, why = _by_policies(caller, request, of_bucket, block)
+        return decision if decision is not None else await self._by_acl(need), why
 
     async def _by_acl(self, need: Need) -> Decision:
         """What the ACL of the bucket or of the object grants to everybody, or to whoever signs."""
         right = acls.right_for(need.action)
         if right is None or need.bucket is None or need.made:
             return Decision()
-        config = (await self._engine.get_bucket(need.bucket, fresh=False)).config
-        block = bucketconfig.get(config, PublicAccessBlock)
-        if not bucketconfig.ownership_of(config).has_acls or (block is not None and block.ignore_acls):
+        of_bucket = _acl_of(await self._engine.get_bucket(need.bucket, fresh=False))
+        if of_bucket is None:
             return Decision()
         signed = self.caller.principal is not None
-        acl = bucketconfig.get(config, BucketAcl)
-        of_bucket = acl.grants if acl is not None else ""
         if not right.of_object:
             allowed = acls.permits(of_bucket, right.permission, signed=signed)
             return Decision(allowed="the ACL of the bucket" if allowed else "")
@@ -162,7 +139,9 @@ class Access:
         """The object; where its ACL let this request pass, as it was then: what has come in its place since may have
         another one."""
         seen = self._seen.get((bucket, key, version_id)) if self._seen else None
-        return seen[0] if seen is not None else await self._engine.head_object(bucket, key, version_id)
+        if seen is not None:
+            return seen[0]
+        return await (self._looking() if self._looking else self._engine.head_object(bucket, key, version_id))
 
     def still_granted(self, bucket: str, key: str, version_id: str | None, stored: str) -> bool:
         """Whether what the ACL of the object allowed is allowed by this one, if it was an ACL that did."""
@@ -178,11 +157,7 @@ class Access:
             if self.caller.is_root:
                 return _NO_POLICY  # the handler says what is missing
             raise
-        raw = bucketconfig.get(bucket.config, BucketPolicy) if bucket.config else None
-        if raw is None:
-            return _NO_POLICY
-        block = bucketconfig.get(bucket.config, PublicAccessBlock) or PublicAccessBlock()
-        return policies.parse(raw.document, need.bucket), block
+        return _policy_of(bucket)
 
     async def _context_of(
         self, need: Need, tags: Mapping[str, str] | None, of_bucket: Policy | None
@@ -205,7 +180,6 @@ class Access:
             context = {**context, **tag_context(tags)}
         own = (*self.caller.policies, *self.caller.limits)
         asked = [policy for _, policy in own] + ([of_bucket] if of_bucket else [])
-        self._asked += asked
         if need.key is not None and any(policy.asks_for_tags for policy in asked):
             context = {**context, **await self._existing_tags(need)}
         return context
@@ -230,3 +204,69 @@ class Access:
         shown = need.resource
         message = f"{principal.arn} is not authorized to perform: {need.action} on resource: {shown} {why}."
         return S3Error("AccessDenied", message)
+
+
+def may_always_read(
+    caller: Caller, operation: Operation, target: Target, headers: Mapping[str, str], bucket: BucketInfo, acl: str
+) -> bool:
+    """True: `Access` would allow this read of an object with this ACL, at any time and from anywhere."""
+    of_bucket, block = _policy_of(bucket)
+    if of_bucket is None and caller.is_root:
+        return True
+    own = (*caller.policies, *caller.limits)
+    if (of_bucket is not None and of_bucket.is_conditional) or any([policy.is_conditional for _, policy in own]):
+        return False
+    for need in needs(operation, target.bucket, target.key, target.query, headers):
+        decision, _ = _by_policies(caller, Request(need.action, need.resource, caller.principal, {}), of_bucket, block)
+        if decision is None:
+            right = acls.right_for(need.action)
+            if right is None or not right.of_object or _acl_of(bucket) is None:
+                return False
+            if not acls.permits(acl, right.permission, signed=caller.principal is not None):
+                return False
+        elif not decision.allowed:
+            return False
+    return True
+
+
+def _by_policies(
+    caller: Caller, request: Request, of_bucket: Policy | None, block: PublicAccessBlock
+) -> tuple[Decision | None, str]:
+    """None: it is left to an ACL. And why not, if it is neither allowed nor denied."""
+    found = policies.decide([("the policy of the bucket", of_bucket)], request) if of_bucket else Decision()
+    if found.denied:
+        return found, ""
+    if caller.principal is None:
+        if found.allowed and of_bucket and block.restrict_buckets and policies.is_public(of_bucket):
+            return None, "the public access block of the bucket does not let its policy reach anybody"
+        return found if found.allowed else None, "no statement of the policy of the bucket allows it to everybody"
+    if caller.is_root:
+        return _ROOT_MAY, ""
+    own = policies.decide(caller.policies, request)
+    if own.denied:
+        return own, ""
+    if caller.limits:
+        limit = policies.decide(caller.limits, request)
+        if limit.denied:
+            return limit, ""
+        if not limit.allowed and not (of_bucket and policies.names_session(of_bucket, request)):
+            return Decision(), f"no session policy allows the {request.action} action"
+    decision = own if own.allowed else found if found.allowed else None
+    return decision, "no statement of a policy of the user, the role or the bucket allows it"
+
+
+def _policy_of(bucket: BucketInfo) -> tuple[Policy | None, PublicAccessBlock]:
+    raw = bucketconfig.get(bucket.config, BucketPolicy) if bucket.config else None
+    if raw is None:
+        return _NO_POLICY
+    block = bucketconfig.get(bucket.config, PublicAccessBlock) or PublicAccessBlock()
+    return policies.parse(raw.document, bucket.name), block
+
+
+def _acl_of(bucket: BucketInfo) -> str | None:
+    """What it grants. None: ACLs do not count in it, nor those of its objects."""
+    block = bucketconfig.get(bucket.config, PublicAccessBlock)
+    if not bucketconfig.ownership_of(bucket.config).has_acls or (block is not None and block.ignore_acls):
+        return None
+    acl = bucketconfig.get(bucket.config, BucketAcl)
+    return acl.grants if acl is not None else ""

@@ -6,9 +6,9 @@ from aiohttp import web
 
 from gateway.handlers.call import Call
 from gateway.handlers.encryption import sealing_of, shown
-from gateway.handlers.objects import version_headers
 from gateway.handlers.responses import xml
 from gateway.s3 import answers, attributes
+from gateway.s3.reads import version_headers
 
 
 async def get_attributes(call: Call) -> web.StreamResponse:

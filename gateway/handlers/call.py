@@ -29,7 +29,6 @@ class Trace(msgspec.Struct):
     error: str = ""  # S3 code
     cors: Mapping[str, str] | None = None  # headers for a browser, on whatever is answered
     bytes_in: int = 0
-    may_be_kept: bool = False  # the answer is made of nothing but request, bucket and register (INV-30)
     stream: web.StreamResponse | None = None  # a response whose headers have left: no other can follow
 
 

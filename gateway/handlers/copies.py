@@ -14,7 +14,6 @@ from gateway.handlers.downloads import close_iterator
 from gateway.handlers.encryption import sealing_for_write, sealing_of_source, shown, unseal_for
 from gateway.handlers.lifecycle import expiration_headers
 from gateway.handlers.locks import lock_for_write
-from gateway.handlers.objects import version_headers
 from gateway.handlers.responses import Document, answer_in_time
 from gateway.s3 import actions, answers, checksums, tags
 from gateway.s3.conditions import check_source, write_condition
@@ -22,6 +21,7 @@ from gateway.s3.errors import S3Error
 from gateway.s3.listing import part_number
 from gateway.s3.metadata import checksum_headers, copied_headers
 from gateway.s3.ranges import Slice, parse_copy_range
+from gateway.s3.reads import version_headers
 from gateway.s3.router import copy_source
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo, WriteCondition

@@ -40,18 +40,20 @@ async def delete_configuration(call: Call) -> web.StreamResponse:
 
 async def expiration_headers(call: Call, info: ObjectInfo) -> dict[str, str]:
     """x-amz-expiration of a current version."""
-    if not info.latest:
+    return expiration_in(await _bucket(call), info, _day_ms(call)) if info.latest else {}
+
+
+def expiration_in(bucket: BucketInfo | None, info: ObjectInfo, day_ms: int) -> dict[str, str]:
+    """The same, by the rules of this bucket."""
+    rules = _rules(bucket)
+    if not rules or not info.latest:
         return {}
-    rules = await _rules(call)
-    if not rules:
-        return {}
-    found = expiry(rules, info.key, info.size, info.tags, info.modified_ms, _day_ms(call))
-    return lifecycle.expiration_header(found)
+    return lifecycle.expiration_header(expiry(rules, info.key, info.size, info.tags, info.modified_ms, day_ms))
 
 
 async def abort_headers(call: Call, upload_id: str) -> dict[str, str]:
     """x-amz-abort-date and x-amz-abort-rule-id of an upload that is there; its id says when it began."""
-    rules = await _rules(call)
+    rules = _rules(await _bucket(call))
     if not rules:
         return {}
     created_ms = uuid7_ms(bytes.fromhex(upload_id))
@@ -62,15 +64,15 @@ def _day_ms(call: Call) -> int:
     return call.settings.lifecycle_day_ms
 
 
-async def _rules(call: Call) -> tuple[LifecycleRule, ...]:
-    bucket = call.access.bucket
-    if bucket is None or bucket.name != call.target.bucket:
-        bucket = await _bucket(call)
+def _rules(bucket: BucketInfo | None) -> tuple[LifecycleRule, ...]:
     found = bucketconfig.get(bucket.config, BucketLifecycle) if bucket is not None and bucket.config else None
     return found.rules if found is not None else ()
 
 
 async def _bucket(call: Call) -> BucketInfo | None:
+    bucket = call.access.bucket
+    if bucket is not None and bucket.name == call.target.bucket:
+        return bucket
     try:
         async with asyncio.timeout(RULES_WAIT_S):
             return await call.engine.get_bucket(call.bucket, fresh=False)

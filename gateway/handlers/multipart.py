@@ -12,7 +12,7 @@ from gateway.handlers.call import Call
 from gateway.handlers.encryption import check_upload_key, sealing_for_write, shown, unseal_for
 from gateway.handlers.lifecycle import abort_headers, expiration_headers
 from gateway.handlers.locks import lock_for_write
-from gateway.handlers.objects import version_headers, written_headers
+from gateway.handlers.objects import written_headers
 from gateway.handlers.responses import Document, answer_in_time, empty, xml
 from gateway.s3 import answers, checksums, tags
 from gateway.s3.attributes import part_digests
@@ -22,6 +22,7 @@ from gateway.s3.errors import S3Error
 from gateway.s3.listing import part_number
 from gateway.s3.metadata import checksum_headers, stored_headers
 from gateway.s3.payload import Payload
+from gateway.s3.reads import version_headers
 from objstore.engine.types import PartInfo
 from objstore.model.errors import NoSuchUpload
 from objstore.model.sealed import BY_CLUSTER

@@ -18,37 +18,26 @@ from gateway.handlers.locks import lock_for_write
 from gateway.handlers.responses import Whole, as_s3_error, empty, xml
 from gateway.s3 import actions, answers, locks, tags
 from gateway.s3.append import OFFSET_HEADER
-from gateway.s3.attributes import part_headers
 from gateway.s3.bodies import DeleteEntry, parse_delete
 from gateway.s3.checksums import declared
 from gateway.s3.conditions import (
-    Verdict,
-    check_read,
     delete_condition,
     entry_condition,
-    range_applies,
     write_condition,
 )
 from gateway.s3.errors import S3Error
-from gateway.s3.metadata import CHECKSUM_PREFIX, checksum_headers, overrides, shown_headers, stored_headers
+from gateway.s3.metadata import checksum_headers, stored_headers
 from gateway.s3.names import check_key
 from gateway.s3.payload import Payload
-from gateway.s3.ranges import Slice, parse_range, part_slice
+from gateway.s3.reads import check_stranger, describe, version_headers
 from gateway.s3.router import check_version_id
 from objstore.engine.tasks import apart
-from objstore.engine.types import ObjectInfo
 from objstore.model.errors import ObjstoreError
-from objstore.model.records import NO_LOCK
 
 
 def written_headers(etag: str, stored: Mapping[str, str]) -> dict[str, str]:
     """What a PUT answers: the ETag and the checksum that was verified and stored."""
     return {"ETag": f'"{etag}"', **checksum_headers(stored)}
-
-
-def version_headers(info: ObjectInfo) -> dict[str, str]:
-    """Which version it is, of a bucket that has any."""
-    return {"x-amz-version-id": info.version_id} if info.versioned else {}
 
 
 async def put_object(call: Call) -> web.StreamResponse:
@@ -78,69 +67,21 @@ async def put_object(call: Call) -> web.StreamResponse:
 
 async def get_object(call: Call) -> web.StreamResponse:
     """GET and HEAD: the same headers; only the body is missing from the latter."""
-    asked, query = call.headers, call.target.query
-    if call.access.caller.principal is None and overrides(query):
-        # Else anybody could have a public object shown as a page of this site.
-        text = "Request specific response headers cannot be used for anonymous GET requests."
-        raise S3Error("InvalidRequest", text)
+    if call.access.caller.principal is None:
+        check_stranger(call.target.query)
     info = await call.access.look_up(call.bucket, call.key, call.version_id)
     sealing = sealing_of(call, info)
-    call.trace.may_be_kept = sealing is None and (call.request.method == "HEAD" or not info.blobs)
-    headers = {"ETag": f'"{info.etag}"', "Last-Modified": answers.http_date(info.modified_ms)}
-    if info.versioned:
-        headers |= version_headers(info)
+    status, headers, wanted = describe(info, call.headers, call.target.query, await expiration_headers(call, info))
     if sealing is not None:
         headers |= shown(call, sealing)
-    verdict = check_read(asked, info.etag, info.modified_ms)
-    if verdict is Verdict.NOT_MODIFIED:
-        return empty(304, headers)
-    if verdict is Verdict.PRECONDITION_FAILED:
-        raise S3Error("PreconditionFailed")
-    headers["Accept-Ranges"] = "bytes"
-    headers |= shown_headers(info.headers, asked, query)
-    if info.tags:
-        headers |= tags.count_header(info.tags)
-    if info.lock != NO_LOCK:
-        headers |= locks.shown_headers(info.lock)
-    headers |= await expiration_headers(call, info)
-    wanted = _wanted_slice(call, info, headers)
-    status = 200
     if wanted is None:
-        wanted = Slice(0, info.size, info.size)
-    else:
-        status = 206
-        headers["Content-Range"] = wanted.content_range
+        return empty(status, headers)
     if call.request.method == "HEAD":
         return Whole(status, headers, length=wanted.length)
     if sealing is None and len(info.data) == info.size:  # it came along
         return Whole(status, headers, info.data[wanted.offset : wanted.offset + wanted.length])
     body = call.engine.read(info, wanted.offset, wanted.length, sealing)
     return await stream(call, status, headers, body, wanted.length)
-
-
-def _wanted_slice(call: Call, info: ObjectInfo, headers: dict[str, str]) -> Slice | None:
-    """The part of the object asked for; None for all of it. Adapts `headers` to a partial answer."""
-    number = call.target.query.get("partNumber")
-    if number is None and "range" not in call.headers:
-        return None
-    if number is not None:
-        if "range" in call.headers:
-            raise S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter")
-        wanted: Slice | None = part_slice(number, info.size, info.parts)
-        if info.parts:
-            headers["x-amz-mp-parts-count"] = str(len(info.parts))
-        if info.size == 0:
-            return None  # nothing that Content-Range could name
-    else:
-        applies = range_applies(call.headers, info.etag, info.modified_ms)
-        wanted = parse_range(call.headers.get("range"), info.size) if applies else None
-    of_whole = [name for name in headers if name.startswith(CHECKSUM_PREFIX)]
-    if wanted is not None and wanted.length < info.size:
-        for name in of_whole:
-            del headers[name]
-    if number is not None and of_whole:
-        headers |= part_headers(info, int(number))
-    return wanted
 
 
 async def delete_object(call: Call) -> web.StreamResponse:

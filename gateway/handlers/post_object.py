@@ -21,7 +21,7 @@ from gateway.handlers.callers import NOBODY, secret_of
 from gateway.handlers.encryption import sealing_for_write, shown
 from gateway.handlers.lifecycle import expiration_headers
 from gateway.handlers.locks import lock_for_write
-from gateway.handlers.objects import version_headers, written_headers
+from gateway.handlers.objects import written_headers
 from gateway.handlers.responses import empty, xml
 from gateway.s3 import post_policy, tags
 from gateway.s3.answers import post_response
@@ -32,6 +32,7 @@ from gateway.s3.operations import Operation
 from gateway.s3.owners import check_expected_owner
 from gateway.s3.payload import Payload
 from gateway.s3.post_form import FormReader, boundary_of
+from gateway.s3.reads import version_headers
 from gateway.s3.router import route
 from gateway.s3.sigv4 import Auth, SigningKeys, anonymous
 from gateway.s3.target import Query, percent_encode

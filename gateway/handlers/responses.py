@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Coroutine, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -23,6 +23,7 @@ from objstore.model.errors import ObjstoreError
 
 _log = logging.getLogger("gateway")
 
+SERVER = "objstore"
 XML_TYPE = "application/xml"
 _SHOWN = "%/:!$&'()*+,;=@~"
 _PLAIN_PATH = re.compile(r"[A-Za-z0-9_.~%/-]*")
@@ -42,7 +43,6 @@ class Whole(web.StreamResponse):
         self.length = len(body) if length is None else length
         self._told = length is not None
         self.body = body
-        self.keep: Callable[[web.BaseRequest, Whole], None] | None = None  # once it is sent, if the connection stays
         self._stays: bool | None = None  # the connection; None: as the request wants it
 
     @property
@@ -85,7 +85,7 @@ def stamp(response: web.StreamResponse, trace: Trace) -> None:
     """The headers that every response has."""
     headers = response.headers
     headers["x-amz-request-id"] = trace.request_id
-    headers["Server"] = "objstore"
+    headers["Server"] = SERVER
     if trace.cors:
         headers.update(trace.cors)
 
@@ -111,7 +111,10 @@ def failure(request: web.BaseRequest, trace: Trace, error: S3Error) -> web.Strea
 
 def resource(request: web.BaseRequest) -> str:
     """The path as it was sent, always printable; without the query, which may hold a presigned signature."""
-    path = request.raw_path.partition("?")[0]
+    return shown_path(request.raw_path.partition("?")[0])
+
+
+def shown_path(path: str) -> str:
     return path if _PLAIN_PATH.fullmatch(path) else quote(path, safe=_SHOWN, errors="surrogateescape")
 
 

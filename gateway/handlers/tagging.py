@@ -10,11 +10,11 @@ from aiohttp import web
 from gateway.handlers.bodies import read_document
 from gateway.handlers.call import Call
 from gateway.handlers.configs import configure, configured, deconfigure
-from gateway.handlers.objects import version_headers
 from gateway.handlers.responses import empty, xml
 from gateway.s3 import tags
 from gateway.s3.actions import of_object
 from gateway.s3.errors import S3Error
+from gateway.s3.reads import version_headers
 from objstore.model import notification
 from objstore.model.errors import IsDeleteMarker
 from objstore.model.records import ObjectVersion

@@ -136,7 +136,7 @@ def _date(header: str | None) -> int | None:
         return None
     try:
         date = parsedate_to_datetime(header)
-    except ValueError:
+    except (ValueError, OverflowError):
         try:
             date = datetime.fromisoformat(header)
         except ValueError:

@@ -57,6 +57,7 @@ class Operations:
 
         self.create_bucket = self._buckets.create
         self.get_bucket = self._buckets.info
+        self.peek_bucket = self._buckets.peek
         self.configure_bucket = self._buckets.configure
         self.delete_bucket = self._buckets.delete
         self.list_buckets = self._buckets.list

@@ -1,4 +1,4 @@
-"""Whether an object is still what it was, told without waiting: for who keeps what he has made of it (INV-30).
+"""What an object is, and whether it is still that, told without waiting: for who keeps what he makes of it (INV-30).
 
 Bucket and register are compared by identity. What was changed and changed back is another object in memory, so "the
 same as before" also means "the same all the time between".
@@ -9,11 +9,11 @@ from __future__ import annotations
 import msgspec
 
 from objstore.engine.buckets import Buckets
-from objstore.engine.keystate import state_of
-from objstore.engine.movestate import moves_of
+from objstore.engine.keystate import find, inline_piece, newest, state_of
 from objstore.engine.moving import object_key
+from objstore.engine.objects import info_of
 from objstore.engine.registers import Registers
-from objstore.engine.types import BucketInfo
+from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.model.bucketconfig import migration_of
 from objstore.model.records import RegisterKey
 from objstore.register.change import body_of
@@ -37,16 +37,24 @@ class Watching:
         self._registers = registers
         self._buckets = buckets
 
-    def begin(self, bucket_name: str, key: str) -> Watch | None:
-        """None: nodes would have to be asked, or the register alone does not say what is there."""
+    def begin(self, bucket_name: str, key: str, version_id: str | None = None) -> tuple[ObjectInfo, Watch] | None:
+        """With what `Objects.head` would say. None: it would raise, or have to ask nodes, or the register alone does
+        not say what is there."""
         bucket = self._buckets.peek(bucket_name)
-        if bucket is None or migration_of(bucket.config):
+        if bucket is None or (bucket.config and migration_of(bucket.config)):
             return None
         register = object_key(bucket.id, key.encode())
         value = self._registers.peek(register)
-        if value is None or moves_of(state_of(body_of(value))).leaving is not None:
+        if value is None:
             return None
-        return Watch(bucket, register, value.state)
+        state = state_of(body_of(value))
+        found = newest(state) if version_id is None else find(state, version_id)
+        if found is None or found.marker or (state.moves is not None and state.moves.leaving is not None):
+            return None
+        at, length = inline_piece(state, found)
+        data, latest = value.data[at : at + length], found is state.versions[0]
+        info = info_of(bucket_name, key, found, data, latest=latest, versioned=bool(bucket.versioning))
+        return info, Watch(bucket, register, value.state)
 
     def is_unchanged(self, watch: Watch) -> bool:
         """True: a read that began now would find what all reads since `begin` have found. False: it may not."""

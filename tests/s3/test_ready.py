@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import http.client
 import json
 import logging
 import re
 import socket
+import struct
 import uuid
 from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, NamedTuple
@@ -21,7 +23,7 @@ from objstore.adapters.randomness import SystemRandom
 from objstore.engine.identities import Identities
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
-from tests.s3.test_repeats import MovedClock, World, signed
+from tests.s3.test_plain import MovedClock, World, signed
 from tests.s3.wire import Wire
 
 X = {"Bucket": "mine", "Key": "x"}
@@ -41,7 +43,7 @@ class Rig:
         line.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.file: BinaryIO = line.makefile("rb")
         self.s3 = world.client()
-        self.handled = 0
+        self.handled = self.reads = self.waiting = 0
         self.ids: list[str] = []
 
     def request(self, url: str = "", method: str = "GET", more: str = "") -> bytes:
@@ -65,8 +67,29 @@ class Rig:
         self.line.sendall(request)
         return self.hear(head=request.startswith(b"HEAD"))
 
+    def ask_handler(self, request: bytes) -> Heard:
+        """A header that comes twice is not plain."""
+        return self.ask(request.replace(b"\r\n", b"\r\nX-Twice: 1\r\nX-Twice: 2\r\n", 1))
+
+    def hold_reads(self, monkeypatch: pytest.MonkeyPatch) -> Callable[[], object]:
+        """No board vouches, and nodes answer only after what is returned was called. Reads count from now on."""
+        head, gate = self.engine.head_object, asyncio.Event()
+
+        async def slow(*name: Any) -> Any:
+            self.reads += 1
+            self.waiting += 1
+            try:
+                await gate.wait()
+            finally:
+                self.waiting -= 1
+            return await head(*name)
+
+        monkeypatch.setattr(self.engine.registers, "boards", False)
+        monkeypatch.setattr(self.engine, "head_object", slow)
+        return lambda: self.gateway.loop.call_soon_threadsafe(gate.set)
+
     def becomes_ready(self, request: bytes) -> bool:
-        first = self.ask(request)
+        first = self.ask_handler(request)
         assert first.status < 400, first
         for _ in range(6):  # the bucket is read anew now and then
             before = self.handled
@@ -105,9 +128,11 @@ def set_policy(s3: Any, effect: str, **more: object) -> None:
     s3.put_bucket_policy(Bucket="mine", Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement | more]}))
 
 
+@pytest.mark.parametrize("boards", [True, False])
 def test_it_is_what_the_handler_made_with_an_id_of_its_own_and_is_logged_and_counted(
-    rig: Rig, caplog: pytest.LogCaptureFixture
+    rig: Rig, caplog: pytest.LogCaptureFixture, boards: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(rig.engine.registers, "boards", boards)
     caplog.set_level(logging.INFO, "gateway.access")
     for method in ("GET", "HEAD"):
         for more in ("", "Range: bytes=1-\r\n", "If-None-Match: *\r\n"):
@@ -139,7 +164,7 @@ CHANGES: dict[str, Callable[[Rig], object]] = {
 def test_a_change_shows_at_once(rig: Rig, change: str, make: Callable[[Rig], bytes]) -> None:
     request = make(rig)
     before = rig.ask(request)
-    assert rig.becomes_ready(request)
+    assert rig.becomes_ready(request) and rig.becomes_ready(request)
     CHANGES[change](rig)
     assert rig.ask(request) != before
 
@@ -174,23 +199,157 @@ def test_each_signature_is_verified(rig: Rig, forged: str) -> None:
     assert rig.ask(FORGED[forged](rig)).status in (400, 403)
 
 
-def test_a_url_that_only_looks_signed_in_its_headers_is_handled(rig: Rig) -> None:
-    assert not rig.becomes_ready(rig.request(more="X-Authorization: AWS4\r\n"))
+OBJECTS: dict[str, dict[str, Any]] = {
+    "empty": {"Body": b""},
+    "a b/ü+?": {"Body": b"12345", "ContentType": "text/plain", "CacheControl": "no-cache", "Tagging": "a=b"},
+    "summed": {"Body": b"12345", "ChecksumAlgorithm": "SHA256"},
+}
 
 
-def test_an_answer_that_was_overtaken_while_it_was_made_is_not_sent_again(
+@pytest.mark.parametrize("key", OBJECTS)
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+def test_all_that_is_told_of_an_object_is_told_here(rig: Rig, key: str, method: str) -> None:
+    rig.s3.put_bucket_versioning(Bucket="mine", VersioningConfiguration={"Status": "Enabled"})
+    rig.s3.put_bucket_lifecycle_configuration(Bucket="mine", LifecycleConfiguration=RULES)
+    name = {"Bucket": "mine", "Key": key}
+    old = rig.s3.put_object(**name, Body=b"older")["VersionId"]
+    rig.s3.put_object(**name, **OBJECTS[key])
+    shown = {"ResponseContentDisposition": "attachment; filename=ü"}
+    for more in ({}, {"VersionId": old}, {"PartNumber": 1}, shown):
+        url = rig.s3.generate_presigned_url(f"{method.lower()}_object", Params=name | more)
+        assert rig.becomes_ready(rig.request(url, method))
+    rig.s3.delete_object(**name)
+    assert rig.ask(rig.request(url, method)).status == 404
+
+
+def test_a_right_to_one_key_is_none_to_the_next(rig: Rig) -> None:
+    rig.s3.put_object(Bucket="mine", Key="y", Body=b"two")
+    of_x, of_y = (rig.request(f"{rig.world.url}/mine/{key}") for key in "xy")
+    set_policy(rig.s3, "Allow", Resource="arn:aws:s3:::mine/x")
+    assert rig.becomes_ready(of_x) and rig.ask(of_y).status == 403
+    assert rig.ask(rig.request(f"{rig.world.url}/mine/x?response-content-type=text/html")).status == 400
+    rig.s3.delete_bucket_policy(Bucket="mine")
+    rules = {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
+    rig.s3.put_bucket_ownership_controls(Bucket="mine", OwnershipControls=rules)
+    rig.s3.put_object_acl(**X, ACL="public-read")
+    assert rig.becomes_ready(of_x) and rig.ask(of_y).status == 403
+    rig.s3.put_public_access_block(Bucket="mine", PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+    assert rig.ask(of_x).status == 403
+
+
+def test_a_stranger_has_nothing_looked_up(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    rig.hold_reads(monkeypatch)()
+    assert (rig.ask(rig.request(f"{rig.world.url}/mine/x")).status, rig.reads) == (403, 0)
+
+
+@pytest.mark.parametrize(("key", "status"), [("large", 200), ("none", 404)])
+def test_what_was_looked_up_and_has_to_be_handled_is_not_looked_up_again(
+    rig: Rig, key: str, status: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rig.s3.put_object(Bucket="mine", Key="large", Body=bytes(40_000))
+    rig.hold_reads(monkeypatch)()
+    assert (rig.ask(rig.request(signed(rig.s3, Key=key))).status, rig.reads) == (status, 1)
+
+
+def test_a_read_that_waits_is_in_flight_and_is_not_overtaken(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    release = rig.hold_reads(monkeypatch)
+    for one in (rig.request(), rig.request(method="DELETE"), rig.request()):
+        rig.line.sendall(one)
+        rig.let_gateway_read()
+        assert rig.gateway.running.traffic.in_flight == 1
+    release()
+    assert [rig.hear().status for _ in range(3)] == [200, 204, 404]
+
+
+def test_a_client_that_has_closed_its_direction_gets_what_it_waits_for(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    request, head = rig.request(), rig.engine.head_object
+    release = rig.hold_reads(monkeypatch)
+    rig.line.sendall(rig.request())
+    rig.let_gateway_read()
+    rig.line.shutdown(socket.SHUT_WR)
+    rig.let_gateway_read()
+    release()
+    assert (rig.hear().body, rig.file.read()) == (b"one", b"")
 
-    async def overtaken(*name: Any) -> Any:
-        info = await head(*name)
-        await rig.engine.delete_object(*name)
-        return info
 
-    rig.ask(request)
-    monkeypatch.setattr(rig.engine, "head_object", overtaken)
-    assert [rig.ask(request).status for _ in range(2)] == [200, 404]
+def test_a_connection_that_waits_is_not_idle(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    release, connection = rig.hold_reads(monkeypatch), rig.gateway.running._server.connections[0]
+    rig.line.sendall(rig.request())
+    rig.let_gateway_read()
+    connection._next_keepalive_close_time = 0
+    rig.gateway.loop.call_soon_threadsafe(connection._process_keepalive)
+    rig.let_gateway_read()
+    release()
+    assert rig.hear().body == b"one"
+
+
+def test_a_gateway_that_stops_answers_what_waits(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    release = rig.hold_reads(monkeypatch)
+    rig.line.sendall(rig.request())
+    rig.let_gateway_read()
+    closing = asyncio.run_coroutine_threadsafe(rig.gateway.running.close(), rig.gateway.loop)
+    asyncio.run_coroutine_threadsafe(asyncio.sleep(0.05), rig.gateway.loop).result()
+    release()
+    heard = rig.hear()
+    assert (heard.body, heard.headers["Connection"]) == (b"one", "close")
+    closing.result()
+
+
+def test_a_read_whose_client_is_gone_is_not_in_flight(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    release = rig.hold_reads(monkeypatch)
+    with socket.create_connection((rig.gateway.host, rig.gateway.port)) as line:
+        line.sendall(rig.request())
+        rig.let_gateway_read()
+        line.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    rig.let_gateway_read()
+    assert (rig.reads, rig.waiting, rig.gateway.running.traffic.in_flight) == (1, 0, 0)
+    release()
+
+
+@pytest.mark.parametrize("rig", [{"requests_max": 4}], indirect=True)
+def test_reads_that_wait_leave_places_to_those_who_sign_and_take_no_more_than_all(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    set_policy(rig.s3, "Allow")
+    release = rig.hold_reads(monkeypatch)
+    with contextlib.ExitStack() as stack:
+        for request, waiting in ((rig.request(f"{rig.world.url}/mine/x"), 3), (rig.request(), 4)):
+            for _ in range(5):
+                stack.enter_context(socket.create_connection((rig.gateway.host, rig.gateway.port))).sendall(request)
+            assert rig.ask(request).status == 503 and rig.waiting == waiting
+        release()
+
+
+@pytest.mark.parametrize("boards", [True, False])
+def test_a_bug_here_is_logged_and_the_request_handled(
+    rig: Rig, boards: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(rig.engine.registers, "boards", boards)
+    never = "If-Modified-Since: Mon, 01 Jan 99999999999999999999 00:00:00 GMT\r\n"
+    assert rig.becomes_ready(rig.request(more=never))
+    monkeypatch.setattr(ready, "describe", None)
+    assert {rig.ask(rig.request(more=f"X-Number: {number}\r\n")).body for number in range(3)} == {b"one"}
+    assert "a bug" in caplog.text
+
+
+@pytest.mark.parametrize("then", ["more", "end"])
+def test_an_answer_that_waits_for_those_of_others_leaves_before_whatever_follows(rig: Rig, then: str) -> None:
+    request, connection = rig.request(), rig.gateway.running._server.connections[0]
+    part = rig.request(more="Range: bytes=1-\r\n")
+
+    async def in_one_turn() -> None:
+        await rig.engine.get_bucket("mine")
+        connection.data_received(request)
+        assert rig.gateway.running._server.outbox.waiting and connection.transport is not None
+        if then == "more":
+            connection.data_received(part)
+        elif not connection.eof_received():
+            connection.transport.close()
+
+    asyncio.run_coroutine_threadsafe(in_one_turn(), rig.gateway.loop).result()
+    assert rig.hear().body == b"one"
+    assert then == "end" or rig.hear().body == b"ne"
 
 
 @pytest.mark.parametrize("is_read_anew", [False, True])
@@ -280,13 +439,11 @@ def test_answers_do_not_pile_up_for_a_client_that_does_not_read(rig: Rig) -> Non
     assert 0 < asyncio.run_coroutine_threadsafe(flood(), rig.gateway.loop).result() < 200_000
 
 
-def test_what_is_noted_of_requests_without_an_answer_is_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_is_noted_of_requests_that_came_once_is_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ready, "SEEN_MAX", 5)
-    monkeypatch.setattr(ready, "_WANTED_MAX", 5)
     for number in range(40):
-        assert rig.ask(rig.request(f"{rig.world.url}/mine/{number // 2}?X-Amz-Signature=0")).status == 400
-    answers = rig.gateway.running._server.gateway._ready
-    assert 0 < len(answers._seen) <= 5 and 0 < len(answers._wanted) <= 5
+        assert rig.ask(rig.request(more=f"X-Number: {number}\r\n")).status == 200
+    assert 0 < len(rig.gateway.running._server.gateway._ready._seen) <= 5
 
 
 @pytest.mark.parametrize(("rig", "least"), [({}, 10_000), ({"cache_bytes": 40_000}, 1)], indirect=["rig"])

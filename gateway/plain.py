@@ -1,0 +1,156 @@
+"""Plain reads: a GET or HEAD of an object, understood and authenticated from its bytes, without parser or task.
+
+Plain is one whole request of HTTP/1.1 in visible ASCII, with no header twice and none that bears on body or connection:
+what every parser reads alike. It is not signed, or with a permanent key. Nothing is refused here: whatever is not
+plain, or not in order, takes the way of all requests (`gateway.app`), by the same functions.
+
+Requests that one client has signed in one second differ in path, signature and id of the call. All else, their *form*,
+is read once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from gateway.handlers.callers import NOBODY, Caller, known_caller
+from gateway.s3 import encryption, sigv2
+from gateway.s3.cors import ORIGIN
+from gateway.s3.errors import S3Error
+from gateway.s3.names import check_bucket_name, check_key
+from gateway.s3.operations import Operation
+from gateway.s3.owners import check_expected_owner
+from gateway.s3.reads import check_stranger
+from gateway.s3.router import route
+from gateway.s3.sigv4 import (
+    TOKEN,
+    Auth,
+    Claim,
+    SigningKeys,
+    anonymous,
+    check_claim,
+    check_time,
+    is_anonymous,
+    read_claim,
+)
+from gateway.s3.target import Query, Target, effective_headers, parse_target
+from gateway.settings import GatewaySettings
+
+FORMS_MAX: Final = 1024  # some 3 KB each, 25 at most
+CALL_ID: Final = "amz-sdk-invocation-id"  # SDKs number their calls, and some sign the number
+
+_PARTS: Final = re.compile(r"(GET|HEAD) (/[!$->@-~]*)")  # no space, '"', '#' or '?' in the path
+_REST: Final = re.compile(r"(\?[!$-~]*)? HTTP/1\.1((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
+_CALL_ID: Final = re.compile(r"\r\n[Aa]mz-[Ss]dk-[Ii]nvocation-[Ii]d: ([0-9A-Za-z-]+)(?=\r)")
+_GAP: Final = "-"  # in its place
+_FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
+_SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
+_SIGNATURE_CHARS: Final = 64
+_OPERATIONS: Final = (Operation.GET_OBJECT, Operation.HEAD_OBJECT)
+_NOT_PLAIN: Final = frozenset(
+    ("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1", "expect", ORIGIN, TOKEN)
+)
+
+
+class Reading(msgspec.Struct, frozen=True, gc=False):
+    """A request that is authenticated and routed. Others may share its parts: nothing in it may change."""
+
+    method: str
+    target: Target
+    headers: Mapping[str, str]  # with those that the URL carries
+    auth: Auth
+    caller: Caller
+    operation: Operation
+
+
+class _Form(msgspec.Struct, frozen=True):
+    query: Query
+    headers: Mapping[str, str]  # as they came
+    all_headers: Mapping[str, str]
+    operation: Operation
+    claim: Claim | None  # None: not signed
+
+
+class PlainReads:
+    """Of one process."""
+
+    def __init__(self, settings: GatewaySettings, keys: SigningKeys) -> None:
+        self._settings = settings
+        self._keys = keys
+        self._forms: dict[tuple[str, ...], _Form] = {}
+
+    def read(self, request: bytes, now: float) -> Reading | None:
+        """`request`: all that has come since the last one ended, and short. `now`: Unix seconds."""
+        text = request.decode("latin-1")
+        parts = _PARTS.match(text)
+        if parts is None:
+            return None
+        try:
+            return self._read(parts[1], parts[2], text[parts.end() :], now)
+        except S3Error:
+            return None
+
+    def _read(self, method: str, path: str, rest: str, now: float) -> Reading | None:
+        call_id = _CALL_ID.search(rest) if "nvocation-" in rest else None
+        common = rest if call_id is None else rest[: call_id.start(1)] + _GAP + rest[call_id.end() :]
+        before, signed, after = common.partition(_SIGNED)
+        signature, name = after[:_SIGNATURE_CHARS], (method, before, signed, after[_SIGNATURE_CHARS:])
+        known = self._forms.get(name)
+        form = known or _form(method, common, signature, now)
+        if form is None:
+            return None
+        headers, claim = form.headers, form.claim
+        _, _, bucket, key, virtual_host, _ = parse_target(path, headers["host"], self._settings.domain)
+        if bucket is None or key is None:
+            return None
+        check_bucket_name(bucket)
+        check_key(key)
+        target = Target(path, form.query, bucket, key, virtual_host)
+        if claim is None:
+            auth, caller = anonymous(headers), NOBODY
+        else:
+            found = known_caller(claim.credential.access_key, self._settings.keys, self._settings.identities)
+            if found is None:
+                return None
+            check_time(claim, now)
+            if call_id is not None:
+                headers = {**headers, CALL_ID: call_id[1]}
+            claim = msgspec.structs.replace(claim, signature=signature)
+            auth, caller = check_claim(method, target, headers, claim, found.secret, self._keys), found
+        if known is None and len(form.query.pairs) + len(form.headers) <= _FIELDS_MAX:
+            if len(self._forms) >= FORMS_MAX:
+                self._forms.clear()
+            self._forms[name] = form
+        return Reading(method, target, form.all_headers, auth, caller, form.operation)
+
+
+def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
+    """`rest`: all behind the path. `signature`: what was taken for that. S3Error."""
+    found = _REST.fullmatch(rest)
+    headers = _headers(found[2]) if found is not None else None
+    if found is None or headers is None:
+        return None
+    target = parse_target("/" + (found[1] or ""), "", None)
+    query, all_headers = target.query, effective_headers(headers, target.query)
+    if TOKEN in all_headers or encryption.is_mentioned(all_headers) or sigv2.is_signed(target, headers):
+        return None
+    claim = None if is_anonymous(target, headers) else read_claim(target, headers, now)
+    if claim is None:
+        check_stranger(query)
+    if rest.count(_SIGNED) != (claim is not None) or (claim is not None and claim.signature != signature):
+        return None
+    operation = route(method, "any", "key", query, all_headers, signed=claim is not None)
+    check_expected_owner(all_headers)
+    return _Form(query, headers, all_headers, operation, claim) if operation in _OPERATIONS else None
+
+
+def _headers(block: str) -> dict[str, str] | None:
+    lines = [line.partition(": ") for line in block[2:].split("\r\n")]
+    headers = {name.lower(): value.rstrip() for name, _, value in lines}
+    if len(headers) < len(lines) or "host" not in headers or not _NOT_PLAIN.isdisjoint(headers):
+        return None
+    stays = headers.get("connection", "keep-alive").lower() == "keep-alive"
+    return headers if stays and headers.get("content-length", "0") == "0" else None

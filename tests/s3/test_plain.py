@@ -1,0 +1,217 @@
+"""Plain reads: understood as parser and handler would, and worth what their key is worth now."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import time
+from base64 import b64encode
+from collections.abc import Iterator
+from functools import cache
+from hashlib import md5
+from typing import Any, NamedTuple, NoReturn
+from unittest.mock import Mock
+from urllib.parse import urlsplit
+
+import boto3
+import pytest
+from aiohttp.http import HttpRequestParser
+from botocore.config import Config
+from hypothesis import given
+from hypothesis import settings as examples
+from hypothesis import strategies as st
+
+from gateway import plain
+from gateway.handlers.callers import authenticate
+from gateway.s3.router import route
+from gateway.s3.sigv4 import SigningKeys
+from gateway.s3.target import collect_headers, effective_headers, parse_target
+from objstore.adapters.clock import SystemClock
+from objstore.adapters.randomness import SystemRandom
+from objstore.engine.identities import Identities
+from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway, settings
+from tests.s3.memory_engine import MemoryEngine
+from tests.s3.wire import Wire
+
+
+class MovedClock(SystemClock):
+    ahead_s = 0.0
+
+    def monotonic(self) -> float:
+        return super().monotonic() + self.ahead_s
+
+    def wall_ms(self) -> int:
+        return super().wall_ms() + round(1000 * self.ahead_s)
+
+
+class World(NamedTuple):
+    url: str
+    clock: MovedClock
+    keys: dict[str, str]
+    identities: Identities
+
+    def client(self, access_key: str = ACCESS_KEY, secret: str = SECRET_KEY, token: str | None = None) -> Any:
+        return boto3.client(
+            "s3", endpoint_url=self.url, region_name=REGION,
+            aws_access_key_id=access_key, aws_secret_access_key=secret, aws_session_token=token,
+            config=Config(s3={"addressing_style": "path"}, signature_version="s3v4"),
+        )  # fmt: skip
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    engine, clock, keys = MemoryEngine(), MovedClock(), {ACCESS_KEY: SECRET_KEY}
+    identities = Identities(engine.registers, clock, SystemRandom(), b"the secret of a cluster")
+    with local_gateway(engine, settings(identities=identities, clock=clock, keys=keys)) as gateway:
+        made = World(gateway.url, clock, keys, identities)
+        made.client().create_bucket(Bucket="mine")
+        made.client().put_object(Bucket="mine", Key="x", Body=b"one")
+        yield made
+
+
+def signed(client: Any, seconds: int = 3600, **more: object) -> str:
+    url = client.generate_presigned_url("get_object", Params={"Bucket": "mine", "Key": "x", **more}, ExpiresIn=seconds)
+    assert isinstance(url, str)
+    return url
+
+
+def fetch(url: str, method: str = "GET", **headers: str) -> tuple[int, bytes]:
+    place = urlsplit(url)
+    connection = http.client.HTTPConnection(place.netloc, timeout=10)
+    try:
+        connection.request(method, f"{place.path}?{place.query}", headers=headers)
+        answer = connection.getresponse()
+        return answer.status, answer.read()
+    finally:
+        connection.close()
+
+
+def refuse(*_: object) -> NoReturn:
+    raise AssertionError("it was read again")
+
+
+def test_urls_that_were_signed_together_are_read_once_and_each_is_verified(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s3 = world.client()
+    s3.put_object(Bucket="mine", Key="y", Body=b"two")
+    while True:  # until both are of one second
+        of_x, of_y = signed(s3), signed(s3, Key="y")
+        if of_x[:-64].replace("/x?", "/y?") == of_y[:-64]:
+            break
+    assert fetch(of_x) == (200, b"one")
+    assert fetch(of_x[:-64] + of_y[-64:])[0] == fetch(of_y[:-64] + of_x[-64:])[0] == fetch(of_x, "HEAD")[0] == 403
+    monkeypatch.setattr("gateway.app.parse_target", refuse)
+    monkeypatch.setattr(plain, "route", refuse)
+    assert fetch(of_y) == (200, b"two")
+
+
+def test_it_ends_when_it_says(world: World) -> None:
+    url = signed(world.client(), seconds=60)
+    assert fetch(url)[0] == fetch(url)[0] == 200
+    world.clock.ahead_s = 61
+    status, body = fetch(url)
+    assert status == 403 and b"Request has expired" in body
+    world.clock.ahead_s = -3600
+    status, body = fetch(url)
+    assert status == 403 and b"not yet valid" in body
+
+
+def test_it_is_worth_what_the_key_behind_it_is_worth_now(world: World) -> None:
+    of_root = signed(world.client())
+    assert fetch(of_root)[0] == fetch(of_root)[0] == 200
+    world.keys[ACCESS_KEY] = "another secret"
+    status, body = fetch(of_root)
+    assert status == 403 and b"SignatureDoesNotMatch" in body
+    del world.keys[ACCESS_KEY]
+    assert b"InvalidAccessKeyId" in fetch(of_root)[1]
+
+    asyncio.run(world.identities.create_user("eve"))
+    asyncio.run(world.identities.attach("eve", "readonly"))
+    key, secret = asyncio.run(world.identities.create_key("eve"))
+    of_eve = signed(world.client(key.id, secret))
+    assert fetch(of_eve)[0] == fetch(of_eve)[0] == 200
+    asyncio.run(world.identities.detach("eve", "readonly"))
+    world.clock.ahead_s = 3
+    assert b"AccessDenied" in fetch(of_eve)[1]
+    asyncio.run(world.identities.set_key_disabled(key.id, disabled=True))
+    world.clock.ahead_s = 6
+    assert b"InvalidAccessKeyId" in fetch(of_eve)[1]
+
+
+def raw(url: str, more: str = "") -> bytes:
+    place = urlsplit(url)
+    return f"GET {place.path}?{place.query} HTTP/1.1\r\nHost: {place.netloc}\r\n{more}\r\n".encode()
+
+
+def test_forms_are_bounded_and_hold_no_secret_of_a_client(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    reads = plain.PlainReads(settings(identities=world.identities), SigningKeys())
+    sts = boto3.client(
+        "sts", endpoint_url=world.url, region_name=REGION,
+        aws_access_key_id=ACCESS_KEY, aws_secret_access_key=SECRET_KEY,
+    )  # fmt: skip
+    given = sts.get_session_token()["Credentials"]
+    of_session = signed(world.client(given["AccessKeyId"], given["SecretAccessKey"], given["SessionToken"]))
+    key = b"a key of the client, 32 bytes!!!"
+    sse = {"algorithm": "AES256", "key": b64encode(key).decode(), "key-md5": b64encode(md5(key).digest()).decode()}
+    named = "".join(f"x-amz-server-side-encryption-customer-{name}: {value}\r\n" for name, value in sse.items())
+    of_key = signed(world.client(), SSECustomerAlgorithm="AES256", SSECustomerKey=key)
+    with_token = signed(world.client(token="any"))
+    for request in (raw(of_session), raw(with_token), raw(of_key, named)):
+        assert reads.read(request, time.time()) is None and not reads._forms
+    wordy = raw("http://here/mine/x?" + "&".join(map(str, range(500))))
+    assert reads.read(wordy, time.time()) and not reads._forms
+    monkeypatch.setattr(plain, "FORMS_MAX", 4)
+    url = signed(world.client())
+    for number in range(10):
+        assert reads.read(raw(url, f"X-Number: {number}\r\n"), time.time()) and len(reads._forms) <= 4
+
+
+@cache
+def plain_requests() -> tuple[bytes, ...]:
+    url = signed(World("http://here:1", MovedClock(), {}, Mock()).client(), Key="a b/ü", VersionId="null")
+    start, _, signature = url.partition("&X-Amz-Signature=")
+    sorted_url = start.replace("&X-Amz-SignedHeaders", f"&X-Amz-Signature={signature}&X-Amz-SignedHeaders")
+    with local_gateway(MemoryEngine(), settings()) as gateway:
+        with Wire(gateway.host, gateway.port, ACCESS_KEY, SECRET_KEY) as wire:
+            of_sdk = wire.head("HEAD", "/mine/x", {plain.CALL_ID: "12-ab", "range": "bytes=1-"})[0]
+    return raw(url), raw(sorted_url, "Connection: keep-alive\r\n"), raw("http://here/mine/x?v=1"), of_sdk
+
+
+PIECES = (
+    *(bytes([one]) for one in b"\0\t\n\r #%&+,/0:=?Aa\x7f\xe4"),
+    *(b"", b"\r\n", b"\r\n\r\n", b"Signature=", b"&X-Amz-Signature=", b"&acl", b"&response-expires=1"),
+    *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
+    *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
+)
+
+
+@examples(max_examples=1500, deadline=None)
+@given(st.integers(0, 3), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
+def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
+    which: int, edits: list[tuple[int, int, bytes]]
+) -> None:
+    request, chosen, keys = plain_requests()[which], settings(), SigningKeys()
+    reads, now = plain.PlainReads(chosen, keys), time.time()
+    assert reads.read(request, now) is not None
+    for place, length, piece in edits:  # every other one at the end of a line, or of all
+        ends = [at for at in range(len(request) + 1) if request[at : at + 1] in (b"\r", b"")]
+        at = ends[place // 2 % len(ends)] if place % 2 else place // 2 % len(request)
+        request = request[:at] + piece + request[at + length :]
+    said = reads.read(request, now)
+    if said is None:
+        return
+    parser = HttpRequestParser(Mock(), Mock(), 1 << 16)
+    [(message, body), (behind, _)], is_upgrade, _ = parser.feed_data(request + raw("http://here/next"))
+    assert body.is_eof() and behind.path == "/next?" and not is_upgrade and not message.should_close
+    headers = collect_headers(message.raw_headers)
+    target = parse_target(message.path, headers["host"], None)
+    asking = authenticate(message.method, target, headers, root=chosen.keys, identities=None, keys=keys, now=now)
+    auth, caller = asyncio.run(asking)
+    all_headers = effective_headers(headers, target.query)
+    operation = route(message.method, target.bucket, target.key, target.query, all_headers, signed=bool(auth.date))
+    assert (said.method, said.auth, said.caller, said.operation) == (message.method, auth, caller, operation)
+    assert (said.target.bucket, said.target.key) == (target.bucket, target.key)
+    assert said.target.query.canonical == target.query.canonical
+    own = dict.fromkeys(("authorization", plain.CALL_ID))  # of each request of a form, and of no use to a handler
+    assert {**said.headers, **own} == all_headers | own
