@@ -3,6 +3,7 @@
 request id -> bound on requests in flight -> authentication -> route -> authorisation -> handler -> response, log.
 Whatever goes wrong becomes an S3 error document; once the headers of a response have left, it becomes a broken
 connection instead, so that no client ever takes a short body for a whole one.
+A plain read may be answered before it gets there (`at_once`), or enter it authenticated, its object looked up.
 Health and metrics are beside it (`gateway.pages`).
 """
 
@@ -53,7 +54,7 @@ class Begun(msgspec.Struct, frozen=True):
 
     asked: Reading
     began: float  # monotonic seconds
-    looking: Looking | None = None  # set: it is in flight until `looked` answers it, or `handle`, or it is `let_go`
+    looking: Looking | None = None  # one that waits is in flight until `looked` or `handle` answer it, or `let_go`
 
 
 class Gateway:
@@ -100,18 +101,17 @@ class Gateway:
             return None
         clock = self.settings.clock
         began, now_ms = clock.monotonic(), clock.wall_ms()
-        is_handled = self.draining or self._proxies.is_proxy(remote)
-        answer = None if is_handled else self._ready.find(request, now_ms)
+        answer = None if self.draining else self._ready.find(request, now_ms)
         if answer is not None:
             return self._render(answer, remote, began, now_ms)
         asked = self._plain.read(request, now_ms / 1000)
         if asked is None:
             return None
         may_wait = asked.caller.principal is not None and len(self._busy) < self.settings.requests_max
-        made = None if is_handled else self._ready.make(request, asked, now_ms, may_wait=may_wait)
+        made = None if self.draining else self._ready.make(request, asked, now_ms, may_wait=may_wait)
         if isinstance(made, Answer):
             return self._render(made, remote, began, now_ms)
-        if made is not None:
+        if made is not None and not made.task.done():
             self._busy.add(connection)
             self.traffic.in_flight = len(self._busy)
         return Begun(asked, began, made)
@@ -136,6 +136,8 @@ class Gateway:
             self._idle.set()
 
     def _render(self, answer: Answer, remote: str, began: float, now_ms: int) -> bytes:
+        if answer.forwarded_for:
+            remote = self._proxies.behind(remote, answer.forwarded_for)
         request_id, seconds = self._new_id(), self.settings.clock.monotonic() - began
         self.traffic.count(answer.operation, answer.status, seconds, seconds, 0, answer.length)
         access_log.write(

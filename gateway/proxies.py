@@ -25,15 +25,18 @@ class Proxies:
         """The request as its client has sent it: `remote` and `secure`."""
         if not self._networks or not self.is_proxy(remote := request.remote or ""):
             return request
-        for seen in reversed(",".join(request.headers.getall("X-Forwarded-For", ())).split(",")):
-            address = _address(seen)
+        remote = self.behind(remote, ",".join(request.headers.getall("X-Forwarded-For", ())))
+        scheme = request.headers.getall("X-Forwarded-Proto", (request.scheme,))[-1].rpartition(",")[2].strip().lower()
+        return request.clone(remote=remote, scheme="https" if scheme == "https" else "http")
+
+    def behind(self, remote: str, forwarded_for: str) -> str:
+        """The client of a request that came from `remote` with this X-Forwarded-For."""
+        for seen in reversed(forwarded_for.split(",")):
+            address = _address(seen) if self.is_proxy(remote) else None
             if address is None:
                 break
             remote = str(address)
-            if not self.is_proxy(remote):
-                break
-        scheme = request.headers.getall("X-Forwarded-Proto", (request.scheme,))[-1].rpartition(",")[2].strip().lower()
-        return request.clone(remote=remote, scheme="https" if scheme == "https" else "http")
+        return remote
 
     def _is_ours(self, remote: str) -> bool:
         address = _address(remote)

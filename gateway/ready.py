@@ -50,6 +50,7 @@ class Answer(msgspec.Struct, gc=False):
     head: str  # without id, date and the empty line
     body: bytes
     operation: str  # from here on for log and metrics
+    forwarded_for: str
     method: str
     path: str
     status: int
@@ -67,11 +68,11 @@ class _Kept(msgspec.Struct, gc=False):
 
 
 class Looking:
-    """A read that is allowed, by this bucket, and waits for its object."""
+    """A read that is allowed, by this bucket, and its object: one that is there at once is for the handler."""
 
     __slots__ = ("bucket", "task")
 
-    def __init__(self, bucket: BucketInfo, task: asyncio.Task[ObjectInfo]) -> None:
+    def __init__(self, bucket: BucketInfo, task: asyncio.Future[ObjectInfo]) -> None:
         self.bucket = bucket
         self.task = task
 
@@ -129,7 +130,11 @@ class ReadyAnswers:
         if not _may_read(asked, watch.bucket, info.headers.get(acls.STORED, "")):
             return None
         answer = self.of(asked, watch.bucket, info)
-        if answer is not None and (asked.auth.presigned or asked.caller is NOBODY) and self._came_before(request):
+        if answer is None:
+            found: asyncio.Future[ObjectInfo] = asyncio.get_running_loop().create_future()
+            found.set_result(info)
+            return Looking(watch.bucket, found)
+        if (asked.auth.presigned or asked.caller is NOBODY) and self._came_before(request):
             self._keep(request, answer, watch, now_ms)
         return answer
 
@@ -152,8 +157,10 @@ class ReadyAnswers:
             head += f"Content-Length: {length}\r\n"
             if is_get:
                 body = info.data[wanted.offset : wanted.offset + length]
-        path = shown_path(target.path)
-        return Answer(asked.auth, asked.caller, head, body, asked.operation.value, asked.method, path, status, length)
+        return Answer(
+            asked.auth, asked.caller, head, body, asked.operation.value, asked.headers.get("x-forwarded-for", ""),
+            asked.method, shown_path(target.path), status, length,
+        )  # fmt: skip
 
     def _came_before(self, request: bytes) -> bool:
         """What comes only once is to take nobody's room."""

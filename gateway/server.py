@@ -129,13 +129,13 @@ class _Connection(Lender):
             self._send(transport, outcome)
             return True
         self._begun = outcome
-        if outcome is None or outcome.looking is None:
+        if outcome is None or outcome.looking is None or outcome.looking.task.done():
             return False
         self._held = request
         outcome.looking.task.add_done_callback(partial(self._looked, outcome))
         return True
 
-    def _looked(self, begun: Begun, task: asyncio.Task[Any]) -> None:
+    def _looked(self, begun: Begun, task: asyncio.Future[Any]) -> None:
         if not task.cancelled():
             task.exception()  # is the handler's to tell, if there will be one
         if self._begun is not begun or not self._held or self.transport is None:

@@ -8,6 +8,7 @@ import http.client
 import json
 import logging
 import re
+import select
 import socket
 import struct
 import uuid
@@ -314,11 +315,17 @@ def test_reads_that_wait_leave_places_to_those_who_sign_and_take_no_more_than_al
     set_policy(rig.s3, "Allow")
     release = rig.hold_reads(monkeypatch)
     with contextlib.ExitStack() as stack:
-        for request, waiting in ((rig.request(f"{rig.world.url}/mine/x"), 3), (rig.request(), 4)):
+        waiting: list[socket.socket] = []
+        for request, refused in ((rig.request(f"{rig.world.url}/mine/x"), 2), (rig.request(), 4)):
             for _ in range(5):
-                stack.enter_context(socket.create_connection((rig.gateway.host, rig.gateway.port))).sendall(request)
-            assert rig.ask(request).status == 503 and rig.waiting == waiting
+                waiting.append(stack.enter_context(socket.create_connection((rig.gateway.host, rig.gateway.port), 30)))
+                waiting[-1].sendall(request)
+            for _ in range(refused):
+                line = select.select(waiting, [], [], 30)[0][0]
+                assert line.recv(12) == b"HTTP/1.1 503"
+                waiting.remove(line)
         release()
+        assert [line.recv(12) for line in waiting] == [b"HTTP/1.1 200"] * 4
 
 
 @pytest.mark.parametrize("boards", [True, False])
@@ -388,9 +395,16 @@ def test_what_is_encrypted_or_lies_in_fragments_or_comes_with_a_body_is_handled(
     assert rig.becomes_ready(rig.request(method="HEAD"))
 
 
-@pytest.mark.parametrize("rig", [{"proxies": ["127.0.0.1"]}], indirect=True)
-def test_what_a_proxy_brings_is_handled_so_that_the_log_names_its_client(rig: Rig) -> None:
-    assert not rig.becomes_ready(rig.request(more="X-Forwarded-For: 10.0.0.7\r\n"))
+@pytest.mark.parametrize(
+    ("rig", "client"), [({"proxies": ["127.0.0.1"]}, "10.0.0.7"), ({}, "127.0.0.1")], indirect=["rig"]
+)
+def test_the_log_names_the_client_that_a_proxy_of_ours_names(
+    rig: Rig, client: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "gateway.access")
+    request = rig.request(more="X-Forwarded-For: 10.0.0.6, 10.0.0.7\r\n")
+    assert all([rig.becomes_ready(request) for _ in range(3)])  # made, kept, found
+    assert {vars(record)["remote"] for record in caplog.records} == {client}
 
 
 def test_the_same_bytes_inside_another_request_are_none(rig: Rig) -> None:
