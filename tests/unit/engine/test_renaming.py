@@ -192,7 +192,8 @@ def test_a_rename_that_was_cut_short_is_settled_by_who_needs_it(last: int, reads
         assert (leaving is not None) == (last < 3)
         engine.registers.boards = True  # type: ignore[attr-defined]
         await engine.get_bucket("b")
-        assert (engine.watch("b", "old") is None) == (last < 3), "INV-30: it may go without a change of its register"
+        assert engine.watch("b", "old") is None, "INV-30: it may go without a change of its register, or has gone"
+        assert (engine.watch("b", "new") is not None) == done
         if reads:
             assert await is_gone(engine, "old") == done and await is_gone(engine, "new") != done
         await put(engine, "old", SMALL)
