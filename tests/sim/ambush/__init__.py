@@ -15,7 +15,18 @@ from tests.sim.ambush.layouts import behind, forgetting, ghost, lag
 from tests.sim.ambush.losses import amnesia, blackout, handoff, rebuilt, rot, slow_put, thin
 from tests.sim.ambush.notifications import notifications
 from tests.sim.ambush.objects import lists, races, unknown
-from tests.sim.ambush.quorums import clocks, copies, counters, forgotten, glimpses, outdated, posted, split, withdrawn
+from tests.sim.ambush.quorums import (
+    clocks,
+    copies,
+    counters,
+    forgotten,
+    glimpses,
+    lives,
+    outdated,
+    posted,
+    split,
+    withdrawn,
+)
 from tests.sim.ambush.renames import renames
 
 AMBUSHES: dict[str, Callable[[int], list[str]]] = {
@@ -27,6 +38,7 @@ AMBUSHES: dict[str, Callable[[int], list[str]]] = {
     "clocks": clocks,
     "copies": copies,
     "posted": posted,
+    "lives": lives,
     "counters": counters,
     "firsts": firsts,
     "forgetting": forgetting,

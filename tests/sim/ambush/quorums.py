@@ -89,6 +89,28 @@ def posted(seed: int) -> list[str]:
     return copies(seed, SimBoards(seed, missed=0.1))
 
 
+def lives(seed: int) -> list[str]:
+    """A gateway has a copy and asks nothing, while the register is changed, all nodes are started again, and then make
+    more changes of other registers than they had made before (INV-26)."""
+
+    async def main() -> list[str]:
+        async with SimCluster(seed, nodes=3, code=SMALL, repairer_count=1) as cluster:
+            idle, busy = cluster.engines[:2]
+            counter, other = Counter(cluster, b"counter", copied=True), Counter(cluster, b"other")
+            await counter.add(busy)
+            await counter.read(idle)
+            await counter.add(busy)
+            for machine in cluster.machines:
+                cluster.kill(machine)
+            await restart(cluster)
+            for _ in range(20):
+                await other.add(busy)
+            await counter.read(idle)
+            return await counter.finish()
+
+    return run(main, seed)[0]
+
+
 async def _watch(cluster: SimCluster, counter: Counter, until: float) -> None:
     while cluster.loop.time() < until:
         known = (len(counter.last), len(counter.told))

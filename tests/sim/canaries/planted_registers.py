@@ -249,9 +249,9 @@ CANARIES = (
         "another life's marks",
         CHANGED,
         (Edit("(life % (1 << LIFE_BITS)) << COUNT_BITS | 1", "1"),),
-        "ambush copies",
+        "ambush lives",
         "INV-26: a node that was started again counts its changes from where it once began",
-        limit=250,
+        limit=5,
     ),
     Canary(
         "copy from another life",
