@@ -37,7 +37,7 @@ HEADER_BYTES_MAX = 16 * 1024  # one header
 HEADERS_MAX = 256
 READ_BUFFER_BYTES = 64 * 1024  # twice this is read of a body that nobody has asked for yet
 BACKLOG = 1024
-_BUG = "a bug: no ready answer could be made, so the request is handled"
+_BUG = "a bug: no ready answer could be made, so the request takes the slower way; please report this"
 _LOOPBACK = ("127.0.0.1", "::1")
 
 

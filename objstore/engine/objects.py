@@ -326,16 +326,7 @@ class Objects:
             if fresh.id != bucket.id:  # deleted and made again since it was cached
                 bucket = fresh
                 value, state = await self._keys.look(_key(fresh.id, key))
-        found = _wanted(state, bucket_name, key, version_id)
-        at, length = inline_piece(state, found)
-        return info_of(
-            bucket_name,
-            key,
-            found,
-            value.data[at : at + length],
-            latest=found is state.versions[0],
-            versioned=bool(bucket.versioning),
-        )
+        return info_in(state, value.data, bucket_name, key, version_id, versioned=bool(bucket.versioning))
 
     async def amend(
         self,
@@ -453,6 +444,15 @@ def _wanted(state: KeyState, bucket: str, key: str, version_id: str | None) -> O
         text = f"version {version_id} of {key!r} is a delete marker; it can only be deleted"
         raise IsDeleteMarker(text, version_id, named=True, modified_ms=found.modified_ms)
     return found
+
+
+def info_in(
+    state: KeyState, data: bytes, bucket: str, key: str, version_id: str | None, *, versioned: bool
+) -> ObjectInfo:
+    """`data`: of the register. Raises as `Objects.head`."""
+    found = _wanted(state, bucket, key, version_id)
+    at, length = inline_piece(state, found)
+    return info_of(bucket, key, found, data[at : at + length], latest=found is state.versions[0], versioned=versioned)
 
 
 def info_of(

@@ -9,12 +9,14 @@ from __future__ import annotations
 import msgspec
 
 from objstore.engine.buckets import Buckets
-from objstore.engine.keystate import find, inline_piece, newest, state_of
+from objstore.engine.keystate import state_of
+from objstore.engine.movestate import moves_of
 from objstore.engine.moving import object_key
-from objstore.engine.objects import info_of
+from objstore.engine.objects import info_in
 from objstore.engine.registers import Registers
 from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.model.bucketconfig import migration_of
+from objstore.model.errors import NotFound
 from objstore.model.records import RegisterKey
 from objstore.register.change import body_of
 
@@ -48,12 +50,12 @@ class Watching:
         if value is None:
             return None
         state = state_of(body_of(value))
-        found = newest(state) if version_id is None else find(state, version_id)
-        if found is None or found.marker or (state.moves is not None and state.moves.leaving is not None):
+        if moves_of(state).leaving is not None:
             return None
-        at, length = inline_piece(state, found)
-        data, latest = value.data[at : at + length], found is state.versions[0]
-        info = info_of(bucket_name, key, found, data, latest=latest, versioned=bool(bucket.versioning))
+        try:
+            info = info_in(state, value.data, bucket_name, key, version_id, versioned=bool(bucket.versioning))
+        except NotFound:
+            return None
         return info, Watch(bucket, register, value.state)
 
     def is_unchanged(self, watch: Watch) -> bool:
