@@ -1,20 +1,21 @@
 """One HTTP/1.1 connection that spends as little as possible: a request is bytes, an answer a status and a count.
 
 No event loop stands behind it: whoever has it waits for its socket and calls `send` and `receive`, which never wait.
-A small exchange is then one `send`, one `recv` and a few string searches. The body of an answer is not kept but
+A small exchange is then one `send`, one `recv` and one match. The body of an answer is not kept but
 counted, given to `sink` as it comes, or kept if it is small and asked for. Chunked answers are read too; anything else
 than HTTP/1.1 with a length or chunks is a broken connection.
 """
 
 from __future__ import annotations
 
-import itertools
+import re
 import select
 import socket
 import ssl
 import time
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
+
+import msgspec
 
 Sink = Callable[[memoryview], None]
 
@@ -23,45 +24,54 @@ HEAD_BYTES_MAX = 64 * 1024
 CONNECT_TIMEOUT_S = 10.0
 TURNS = 16  # reads in a row of one connection, while others wait
 _WAITS = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+# The whole head in one call, with all that says where the answer ends. Atomic: it fails fast on half a head.
+_HEAD = re.compile(
+    rb"""HTTP/1\.\d[ ](\d{3}) [^\r]*+ \r\n
+    (?> content-length: [ \t]*+ ([^\r]*+) \r\n
+      | transfer-encoding: [ \t]*+ (chunked) [ \t]*+ \r\n
+      | connection: [ \t]*+ (close) [ \t]*+ \r\n
+      | [^\r]++ \r\n
+    )* \r\n""",
+    re.IGNORECASE | re.VERBOSE,
+)
 
 
-@dataclass(slots=True)
-class Answer:
+class Question(msgspec.Struct, gc=False):
+    """What is sent, and what becomes of the answer. A connection does not change it."""
+
+    head: bytes
+    pieces: Callable[[], Iterable[bytes | memoryview]] = tuple  # of the body
+    sink: Sink | None = None
+    keep: bool = False  # the body of the answer; that of a refusal is kept in any case
+    bodyless: bool = False  # the answer to HEAD
+
+
+class Answer(msgspec.Struct, gc=False):
     status: int
-    head: bytes  # with the status line
-    size: int = 0  # bytes of the body
-    body: bytearray = field(default_factory=bytearray)  # if it was kept
     first_byte_s: float = 0.0  # since the request was sent
-
-    def header(self, name: bytes) -> bytes:
-        """b"" if there is none. `name`: lower case."""
-        at = self.head.lower().find(b"\r\n" + name + b":")
-        if at < 0:
-            return b""
-        begin = at + len(name) + 3
-        end = self.head.find(b"\r\n", begin)
-        return self.head[begin : end if end >= 0 else None].strip()
+    size: int = 0  # bytes of the body
+    body: bytearray = msgspec.field(default_factory=bytearray)  # if it was kept
 
 
 class Connection:
     """Use `open_connection`. One request at a time. `buffer`: may be that of all connections of a thread."""
 
     __slots__ = (
-        "_answer", "_began", "_bodyless", "_buffer", "_chunks", "_head", "_keeps", "_left", "_out", "_pieces", "_sink",
-        "_socket", "_view",
+        "_answer", "_buffer", "_chunks", "_closes", "_head", "_left", "_out", "_pieces", "_question", "_sink",
+        "_socket", "began",
     )  # fmt: skip
 
     def __init__(self, sock: socket.socket, buffer: bytearray | None = None) -> None:
         self._socket: socket.socket | None = sock
-        self._buffer = bytearray(BUFFER_BYTES) if buffer is None else buffer
-        self._view = memoryview(self._buffer)
-        self._head = bytearray()  # of an answer that did not come at once
-        self._answer: Answer | None = None
-        self._left = 0  # of the body, or of the chunk
+        self._buffer = memoryview(bytearray(BUFFER_BYTES) if buffer is None else buffer)
+        self._question = Question(b"")
+        self.began = 0.0  # when it was asked, by time.monotonic
+        self._head = b""  # of an answer that did not come at once
+        self._answer: Answer | None = None  # whose body is not whole yet
+        self._left = 0  # of the body
         self._chunks: _Chunks | None = None
         self._sink: Sink | None = None
-        self._keeps = self._bodyless = False
-        self._began = 0.0
+        self._closes: bytes | None = None  # the server says so
         self._out: memoryview | bytes = b""
         self._pieces: Iterator[bytes | memoryview] = iter(())
 
@@ -80,22 +90,11 @@ class Connection:
 
     # --- for whoever waits for the socket ---
 
-    def begin(
-        self,
-        head: bytes,
-        body: Iterable[bytes | memoryview] = (),
-        *,
-        sink: Sink | None = None,
-        keep: bool = False,
-        bodyless: bool = False,
-    ) -> bool:
-        """As `send`. `bodyless`: the answer to HEAD. `keep`: the body of the answer too; that of a refusal is kept in
-        any case."""
-        if self._socket is None:
-            raise ConnectionResetError("the connection is closed")
-        self._sink, self._keeps, self._bodyless = sink, keep, bodyless
-        self._out, self._pieces = head, iter(body)
-        self._began = time.perf_counter()
+    def begin(self, question: Question) -> bool:
+        """As `send`."""
+        self._question, self._out = question, question.head
+        self._pieces = filter(None, question.pieces())  # an empty one would be taken for the end
+        self.began = time.monotonic()
         return self.send()
 
     def send(self) -> bool:
@@ -104,17 +103,10 @@ class Connection:
         if sock is None:
             raise ConnectionResetError("the connection is closed")
         try:
-            while True:
-                while self._out:
-                    sent = sock.send(self._out)
-                    if sent == len(self._out):
-                        self._out = b""
-                    else:
-                        self._out = memoryview(self._out)[sent:]
-                piece = next(self._pieces, None)
-                if piece is None:
-                    return True
-                self._out = piece
+            while out := self._out:
+                sent = sock.send(out)
+                self._out = memoryview(out)[sent:] if sent < len(out) else next(self._pieces, b"")
+            return True
         except _WAITS:
             return False
         except OSError:
@@ -126,15 +118,16 @@ class Connection:
         sock = self._socket
         if sock is None:
             raise ConnectionResetError("the connection is closed")
-        decrypts = isinstance(sock, ssl.SSLSocket)  # what it has decrypted no longer waits in the socket
+        turns = 0
         try:
-            for turn in itertools.count():
-                count = sock.recv_into(self._buffer)
-                if not count:
-                    raise ConnectionResetError("the server closed the connection")
-                answer = self._take(count)
-                if answer is not None or not (decrypts or (count >= BUFFER_BYTES // 2 and turn < TURNS)):
+            while count := sock.recv_into(self._buffer):
+                if answer := self._take(self._buffer[:count]):
                     return answer
+                turns += 1
+                decrypts = isinstance(sock, ssl.SSLSocket)  # what it has decrypted no longer waits in the socket
+                if not decrypts and (count < BUFFER_BYTES // 2 or turns > TURNS):
+                    return None
+            raise ConnectionResetError("the server closed the connection")
         except _WAITS:
             return None
         except ValueError as error:
@@ -143,7 +136,6 @@ class Connection:
         except OSError:
             self.close()
             raise
-        raise AssertionError
 
     def ask(
         self,
@@ -157,7 +149,7 @@ class Connection:
     ) -> Answer:
         """The whole exchange, waiting. Raises OSError, of which TimeoutError is one; the connection is closed then."""
         deadline = time.monotonic() + timeout_s
-        sent = self.begin(head, body, sink=sink, keep=keep, bodyless=bodyless)
+        sent = self.begin(Question(head, lambda: body, sink, keep, bodyless))
         while True:
             waits = select.POLLIN if sent else select.POLLIN | select.POLLOUT
             poll = select.poll()
@@ -174,67 +166,45 @@ class Connection:
 
     # --- reading ---
 
-    def _take(self, count: int) -> Answer | None:
-        """`count` bytes are in the buffer."""
+    def _take(self, data: memoryview) -> Answer | None:
+        """What has come next; the answer if that was its end."""
         answer = self._answer
-        if answer is not None:
-            return self._body(answer, self._view[:count])
-        if self._head or self._buffer.find(b"\r\n\r\n", 0, count) < 0:
-            self._head += self._view[:count]
-            whole = bytes(self._head)
-        else:
-            whole = b""
-        raw = whole or self._buffer
-        end = raw.find(b"\r\n\r\n", 0, len(whole) or count)
-        if end < 0:
-            if len(self._head) > HEAD_BYTES_MAX:
-                raise ValueError("a head without an end")
-            return None
-        self._head.clear()
-        head = bytes(raw[:end])
-        rest = memoryview(whole)[end + 4 :] if whole else self._view[end + 4 : count]
-        status = int(head[9:12])
-        if status == 100:
-            if not rest:
+        if answer is None:
+            if self._head:
+                data, self._head = memoryview(self._head + data), b""
+            found = _HEAD.match(data)
+            if found is None:
+                self._head = bytes(data)
+                if b"\r\n\r\n" in self._head or len(data) > HEAD_BYTES_MAX:
+                    raise ValueError(f"no head in {self._head[:20]!r}")
                 return None
-            self._head += rest
-            return self._take(0)
-        answer = Answer(status, head, first_byte_s=time.perf_counter() - self._began)
-        self._begin_body(answer)
-        return self._body(answer, rest)
-
-    def _begin_body(self, answer: Answer) -> None:
-        self._answer, self._left, self._chunks = answer, 0, None
-        if answer.status >= 300:
-            self._keeps, self._sink = True, None
-        if self._bodyless or answer.status in (204, 304):
-            return
-        if length := answer.header(b"content-length"):
-            self._left = int(length)
-        elif answer.header(b"transfer-encoding").lower() == b"chunked":
-            self._chunks = _Chunks()
-
-    def _body(self, answer: Answer, data: memoryview) -> Answer | None:
+            code, length, chunked, self._closes = found.groups()
+            status, data, question = int(code), data[found.end() :], self._question
+            if status == 100:
+                return self._take(data)
+            answer = Answer(status, time.monotonic() - self.began)
+            self._sink = answer.body.extend if question.keep or status >= 300 else question.sink
+            if not question.bodyless and status not in (204, 304):
+                if length:
+                    self._left = answer.size = int(length)
+                elif chunked:
+                    self._chunks = _Chunks()
         if self._chunks is not None:
-            return self._end(answer) if self._chunks.take(data, self._pass) else None
-        if len(data) > self._left:
-            raise ValueError("more than one answer to one request")
-        self._left -= len(data)
-        self._pass(data)
-        return None if self._left else self._end(answer)
-
-    def _pass(self, data: memoryview) -> None:
-        answer = self._answer
-        assert answer is not None
-        answer.size += len(data)
-        if self._keeps:
-            answer.body += data
-        elif self._sink is not None and data:
-            self._sink(data)
-
-    def _end(self, answer: Answer) -> Answer:
+            if not self._chunks.take(data, self._sink):
+                self._answer = answer
+                return None
+            answer.size, self._chunks = self._chunks.size, None
+        else:
+            self._left -= len(data)
+            if self._sink is not None:
+                self._sink(data)
+            if self._left:
+                if self._left < 0:
+                    raise ValueError("more than one answer to one request")
+                self._answer = answer
+                return None
         self._answer = None
-        if answer.header(b"connection").lower() == b"close" or self._out:  # ... it was refused before all was sent
+        if self._closes or self._out:  # ... it was refused before all was sent
             self.close()
         return answer
 
@@ -243,17 +213,20 @@ class _Chunks:
     """Chunked transfer coding, RFC 9112 §7.1, without trailers."""
 
     def __init__(self) -> None:
+        self.size = 0  # of all data so far
         self._line = bytearray()
         self._left = 0
         self._state = "size"  # "size" | "data" | "gap" | "last"
 
-    def take(self, data: memoryview, give: Callable[[memoryview], None]) -> bool:
+    def take(self, data: memoryview, sink: Sink | None) -> bool:
         """Whether that was the end."""
         at = 0
         while at < len(data):
             if self._state == "data":
                 part = data[at : at + self._left]
-                give(part)
+                if sink is not None:
+                    sink(part)
+                self.size += len(part)
                 at += len(part)
                 self._left -= len(part)
                 if not self._left:

@@ -5,6 +5,7 @@ After the HDR histogram of G. Tene: a bucket for each of the upper 7 bits of a v
 
 from __future__ import annotations
 
+import bisect
 from collections.abc import Iterable
 
 _BITS = 7
@@ -20,14 +21,18 @@ class Histogram:
         self.total_us = total_us
         self.longest_us = longest_us
 
-    def record(self, us: int) -> None:
-        shift = us.bit_length() - _BITS
-        place = us if shift <= 0 else shift * _HALF + (us >> shift)
-        self._counts[place] = self._counts.get(place, 0) + 1
-        self.count += 1
-        self.total_us += us
-        if us > self.longest_us:
-            self.longest_us = us
+    def record(self, durations_us: Iterable[float]) -> None:
+        """Many at once: sorted, they take a turn of the loop for each bucket and not for each of them."""
+        values, at = sorted(map(round, durations_us)), 0
+        self.longest_us = max([self.longest_us, *values[-1:]])
+        self.count += len(values)
+        self.total_us += sum(values)
+        while at < len(values):
+            shift = (values[at] >> _BITS).bit_length()
+            upper = values[at] >> shift
+            place, end = shift * _HALF + upper, bisect.bisect_left(values, (upper + 1) << shift, at)
+            self._counts[place] = self._counts.get(place, 0) + end - at
+            at = end
 
     def merge(self, other: Histogram) -> None:
         for place, count in other._counts.items():

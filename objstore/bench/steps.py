@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import bisect
+import math
 import random
-from collections.abc import Callable, Iterable
+from functools import partial
 
 import xxhash
 
-from objstore.bench.connection import Answer
+from objstore.bench.connection import Answer, Question
 from objstore.bench.content import Content
 from objstore.bench.model import READS, Job
 from objstore.bench.presign import Signer
@@ -22,17 +23,14 @@ def key_of(process: int, number: int) -> str:
     return f"{process:02d}/{number:09d}"
 
 
-class Request:
+class Request(Question, kw_only=True):
     """One operation, to be asked as often as is needed."""
 
-    __slots__ = ("bodyless", "head", "keep", "key", "number", "operation", "pieces", "sink", "size")
-
-    def __init__(self, operation: str, number: int, key: str, head: bytes) -> None:
-        self.operation, self.number, self.key, self.head = operation, number, key, head
-        self.size = 0  # bytes of an object that are sent
-        self.pieces: Callable[[], Iterable[bytes | memoryview]] = tuple  # of the body
-        self.sink: xxhash.xxh3_128 | None = None
-        self.keep = self.bodyless = False
+    operation: str
+    number: int  # of our object, or -1: any of any process
+    key: str
+    size: int = 0  # bytes of an object that are sent
+    hashed: xxhash.xxh3_128 | None = None  # what `sink` was given
 
 
 class Steps:
@@ -52,9 +50,12 @@ class Steps:
         self._uppers: list[int] = []  # how many objects there are up to each process
         for count in job.written:
             self._uppers.append(count + (self._uppers[-1] if self._uppers else 0))
+        self._objects = sum(job.written)
         self._deleted = 0
+        self._operation = "get" if job.phase.operation in READS else job.phase.operation
         self._digests: dict[str, bytes] = {}
         self._heads: dict[tuple[str, str], bytes] = {}  # of reads: the same objects are read again and again
+        self._same: dict[int, Request] = {}  # by place: reads that any number of connections may share
         self.verified = self.mismatches = self.keys = 0
 
     @property
@@ -68,80 +69,84 @@ class Steps:
 
     def next(self) -> Request | None:
         """None: there is nothing left."""
-        operation = self.phase.operation
+        operation = self._operation
+        if operation not in ("put", "delete", "mixed"):
+            place = math.floor(self._random.random() * self._objects)
+            return self._same.get(place) or self._of_any(place)
         if operation == "mixed":
             operation = self._random.choices(list(MIXED), list(MIXED.values()))[0] if self._unused else "put"
-            return self._request(operation, self._new() if operation == "put" else self._take())
-        if operation == "delete":
+            number = self._new() if operation == "put" else self._take()
+        elif operation == "delete":
             if self._deleted >= self._written:
                 return None
-            self._deleted += 1
-            return self._request(operation, self._deleted - 1)
-        if operation == "put":
+            number, self._deleted = self._deleted, self._deleted + 1
+        else:
             if self.job.objects and self._next - self._written >= self.job.objects and not self._again:
                 return None
-            return self._request(operation, self._new())
-        return self._request("get" if operation in READS else operation, -1)
+            number = self._new()
+        return self._request(operation, number, key_of(self.job.process, number))
 
-    def finish(self, request: Request, *, done: bool) -> None:
-        if request.operation == "put" and not done:
+    def give_up(self, request: Request) -> None:
+        """Instead of `take`: it has failed for good."""
+        if request.operation == "put":
             self._again.append(request.number)
-        elif self.phase.operation == "mixed" and request.operation != "delete":
-            self._unused.append(request.number)
+        elif self._operation == "mixed":
+            self._release(request)
 
     def take(self, request: Request, answer: Answer) -> int:
         """A good answer: how many bytes of objects it moved."""
+        if self._operation == "mixed":
+            self._release(request)
         if request.operation == "put":
             return request.size
         if request.operation == "list":
             self.keys += answer.body.count(b"<Key>")
             return 0
-        if request.operation == "get" and request.sink is not None:
+        if request.hashed is not None:
             self.verified += 1
             right = self._digest(request.key, self.phase.size)
-            if answer.size != self.phase.size or request.sink.digest() != right:
+            if answer.size != self.phase.size or request.hashed.digest() != right:
                 self.mismatches += 1
         return answer.size
 
     # --- one operation ---
 
-    def _request(self, operation: str, number: int) -> Request:
-        """`number`: of our object, or -1: any of any process."""
-        key = key_of(self.job.process, number) if number >= 0 else self._some()
+    def _of_any(self, place: int) -> Request:
+        """`place`: among the objects of all processes."""
+        process = bisect.bisect_right(self._uppers, place)
+        key = key_of(process, place - (self._uppers[process - 1] if process else 0))
+        found = self._request(self._operation, -1, key)
+        if found.operation in ("get", "head") and found.hashed is None and len(self._same) < REMEMBERED:
+            self._same[place] = found
+        return found
+
+    def _request(self, operation: str, number: int, key: str) -> Request:
+        found = Request(b"", operation=operation, number=number, key=key)
+        size = self.phase.size
         match operation:
             case "put":
-                return self._put(number, key)
+                found.head, found.size = self._head("PUT", self._path(key), more=b"Content-Length: %d\r\n" % size), size
+                if size <= JOINED_BYTES_MAX:
+                    found.head = b"".join((found.head, *self._content.pieces(key, size)))
+                else:
+                    found.pieces = partial(self._content.pieces, key, size)
             case "get":
-                found = Request(operation, number, key, self._read("GET", key))
+                found.head = self._read("GET", key)
                 if self.phase.verify:
-                    found.sink = xxhash.xxh3_128()
+                    found.hashed = xxhash.xxh3_128()
+                    found.sink = found.hashed.update
             case "range":
-                size = self.phase.size
                 length = self.phase.range_size or max(1, size // 8)
                 start = self._random.randrange(max(1, size - length + 1))
-                head = self._read("GET", key)[:-2] + b"Range: bytes=%d-%d\r\n\r\n" % (start, start + length - 1)
-                found = Request(operation, number, key, head)
+                found.head = self._read("GET", key)[:-2] + b"Range: bytes=%d-%d\r\n\r\n" % (start, start + length - 1)
             case "head":
-                found = Request(operation, number, key, self._read("HEAD", key))
-                found.bodyless = True
+                found.head, found.bodyless = self._read("HEAD", key), True
             case "list":
                 after = self.job.prefix + key
                 query = (("list-type", "2"), ("max-keys", str(self.phase.keys)), ("start-after", after))
-                found = Request(operation, number, key, self._head("GET", f"/{self.job.bucket}", query))
-                found.keep = True
+                found.head, found.keep = self._head("GET", f"/{self.job.bucket}", query), True
             case _:
-                found = Request(operation, number, key, self._head("DELETE", self._path(key)))
-        return found
-
-    def _put(self, number: int, key: str) -> Request:
-        size = self.phase.size
-        head = self._head("PUT", self._path(key), more=b"Content-Length: %d\r\n" % size)
-        if size <= JOINED_BYTES_MAX:
-            found = Request("put", number, key, b"".join((head, *self._content.pieces(key, size))))
-        else:
-            found = Request("put", number, key, head)
-            found.pieces = lambda: self._content.pieces(key, size)
-        found.size = size
+                found.head = self._head("DELETE", self._path(key))
         return found
 
     def _path(self, key: str) -> str:
@@ -171,11 +176,9 @@ class Steps:
         self._unused[place], self._unused[-1] = self._unused[-1], self._unused[place]
         return self._unused.pop()
 
-    def _some(self) -> str:
-        """Any object of any process."""
-        place = int(self._random.random() * self._uppers[-1])
-        process = bisect.bisect_right(self._uppers, place)
-        return key_of(process, place - (self._uppers[process - 1] if process else 0))
+    def _release(self, request: Request) -> None:
+        if request.operation != "delete":
+            self._unused.append(request.number)
 
     def _digest(self, key: str, size: int) -> bytes:
         if len(self._digests) >= REMEMBERED:

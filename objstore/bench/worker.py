@@ -31,19 +31,20 @@ from objstore.bench.steps import Request, Steps
 TICK_S = 0.5
 RETRY_PAUSE_S = 0.05
 TIMEOUT_S = 60.0
+FOLDED = 1000  # answers that are counted at a time: more would hold up those that wait meanwhile
 _READABLE, _WRITABLE = select.POLLIN, select.POLLOUT  # equal to those of epoll
 
 
 class _Line:
     """One connection and what it is about."""
 
-    __slots__ = ("again", "began", "connection", "deadline", "descriptor", "request", "writing")
+    __slots__ = ("again", "began", "connection", "descriptor", "request", "writing")
 
     def __init__(self) -> None:
         self.connection: Connection | None = None
         self.descriptor = -1
         self.request: Request | None = None
-        self.began = self.deadline = 0.0
+        self.began = 0.0
         self.again = False  # it is the second attempt
         self.writing = False  # the socket is watched for room
 
@@ -66,10 +67,13 @@ class Load:
         self._gap_s = 1 / rate if rate else 0.0  # between operations that are due, on average
         self._due = job.begin_s
         self._chance = random.Random(job.seed + job.process)
-        self.ops = self.bytes = self.retried = 0
+        self.bytes = self.retried = 0
         self.errors: dict[str, int] = {}
         self.latency, self.first_byte, self._recent = Histogram(), Histogram(), Histogram()
-        self._tick_ops = self._tick_bytes = self._tick_errors = 0
+        self._tick_bytes = self._tick_errors = 0
+        self._latencies_us: list[float] = []  # these three: since the last `_fold`
+        self._first_bytes_us: list[float] = []
+        self._moved = 0
 
     def end_early(self) -> None:
         """What is under way ends, nothing else begins."""
@@ -97,37 +101,53 @@ class Load:
                 self._tick(now - measured_from)
                 self._give_up(now)
                 tick_at += TICK_S
-            self._wake(now)
-            until = min(tick_at, measured_from if not began else tick_at, self._next_wake())
-            for descriptor, events in self._poller.wait(max(0.0, until - time.monotonic())):
-                if line_ := self._lines.get(descriptor):
-                    self._event(line_, events)
+            until = tick_at if began else min(tick_at, measured_from)
+            if self._pausing or self._idle:
+                self._wake(now)
+                until, now = min(until, self._next_wake()), time.monotonic()
+            for descriptor, events in self._poller.wait(until - now if until > now else 0.0):
+                if descriptor in self._lines:
+                    self._event(self._lines[descriptor], events)
         seconds = time.monotonic() - began
+        self._fold()
         for line in lines:
             self._hang_up(line)
         self._poller.close()
         steps = self._steps
         return Done(
-            ops=self.ops, bytes=self.bytes, errors=self.errors, retried=self.retried,
+            ops=self.latency.count, bytes=self.bytes, errors=self.errors, retried=self.retried,
             verified=steps.verified, mismatches=steps.mismatches, seconds=seconds, cpu_s=_cpu_s() - cpu,
             written=steps.written, counts=self.latency.counts, total_us=self.latency.total_us,
             longest_us=self.latency.longest_us, first_counts=self.first_byte.counts, keys=steps.keys,
         )  # fmt: skip
 
+    def _fold(self) -> None:
+        """Before any count is read or forgotten. An answer only notes its figures: counting many at once costs less."""
+        found = Histogram()
+        found.record(self._latencies_us)
+        self.latency.merge(found)
+        self._recent.merge(found)
+        self.first_byte.record(self._first_bytes_us)
+        self.bytes += self._moved
+        self._tick_bytes += self._moved
+        self._latencies_us, self._first_bytes_us, self._moved = [], [], 0
+
     def _forget_warmup(self) -> None:
-        self.ops = self.bytes = self.retried = 0
+        self._fold()
+        self.bytes = self.retried = 0
         self.errors = {}
         self.latency, self.first_byte = Histogram(), Histogram()
         self._steps.forget_counts()
 
     def _tick(self, at_s: float) -> None:
+        self._fold()
         p50, p99 = self._recent.quantile_us(0.5), self._recent.quantile_us(0.99)
         try:
-            say(Tick(at_s, self._tick_ops, self._tick_bytes, self._tick_errors, p50, p99))
+            say(Tick(at_s, self._recent.count, self._tick_bytes, self._tick_errors, p50, p99))
         except BrokenPipeError:
             os._exit(1)  # nobody is left who would end this
         self._recent = Histogram()
-        self._tick_ops = self._tick_bytes = self._tick_errors = 0
+        self._tick_bytes = self._tick_errors = 0
 
     # --- when something is to be done without a socket that says so ---
 
@@ -139,11 +159,11 @@ class Load:
         while self._pausing and self._pausing[0][0] <= now:
             line = heapq.heappop(self._pausing)[2]
             if line.request is not None:
-                self._ask(line)
+                self._ask(line, line.request)
             else:
                 self._proceed(line)
         while self._idle and (self._due <= now or now >= self._end):
-            self._start(self._idle.pop(), self._due)
+            self._proceed(self._idle.pop(), self._due)
             self._due += self._chance.expovariate(1 / self._gap_s)
 
     def _pause(self, line: _Line) -> None:
@@ -151,40 +171,31 @@ class Load:
 
     def _give_up(self, now: float) -> None:
         for line in list(self._lines.values()):
-            if line.request is not None and now >= line.deadline:
+            if line.request is not None and line.connection is not None and now >= line.connection.began + TIMEOUT_S:
                 self._failed(line, "TimeoutError")
 
     # --- one line ---
 
-    def _proceed(self, line: _Line) -> None:
-        if self._gap_s:
+    def _proceed(self, line: _Line, due: float | None = None) -> None:
+        """With the next operation; at a rate, only once it is `due`."""
+        if self._gap_s and due is None:
             self._idle.append(line)
-        else:
-            self._start(line, time.monotonic())
-
-    def _start(self, line: _Line, began: float) -> None:
-        request = self._steps.next() if time.monotonic() < self._end else None
+            return
+        now = time.monotonic()
+        request = self._steps.next() if now < self._end else None
         if request is None:
             self._busy -= 1
             return
-        line.request, line.began, line.again = request, began, False
-        self._ask(line)
+        line.request, line.began, line.again = request, now if due is None else due, False
+        self._ask(line, request)
 
-    def _ask(self, line: _Line) -> None:
-        request = line.request
-        assert request is not None
-        line.deadline = time.monotonic() + TIMEOUT_S
-        if request.sink is not None:
-            request.sink.reset()
-        if line.connection is None and not self._connect(line):
+    def _ask(self, line: _Line, request: Request) -> None:
+        connection = line.connection or self._connect(line)
+        if connection is None:
             self._failed(line, "ConnectionError")
             return
-        assert line.connection is not None
         try:
-            sent = line.connection.begin(
-                request.head, request.pieces(), keep=request.keep, bodyless=request.bodyless,
-                sink=request.sink.update if request.sink is not None else None,
-            )  # fmt: skip
+            sent = connection.begin(request)
         except OSError as error:
             self._failed(line, type(error).__name__)
             return
@@ -196,12 +207,13 @@ class Load:
         if connection is None:
             return
         try:
-            if events & ~_WRITABLE:
+            if events != _WRITABLE:
                 if request is None:
                     self._hang_up(line)  # the server has closed it, or says what was not asked
                     return
-                answer = connection.receive()
-                if answer is not None:
+                if answer := connection.receive():
+                    if not connection.is_open:
+                        self._hang_up(line)
                     self._answered(line, request, answer)
                     return
             if events & _WRITABLE and line.writing and connection.send():
@@ -210,23 +222,16 @@ class Load:
             self._failed(line, type(error).__name__)
 
     def _answered(self, line: _Line, request: Request, answer: Answer) -> None:
-        if line.connection is not None and not line.connection.is_open:
-            self._hang_up(line)
         if answer.status >= 300:
             self._failed(line, f"{answer.status} {_code(answer)}", keeps=True)
             return
+        self._latencies_us.append((time.monotonic() - line.began) * 1e6)
         if request.operation in ("get", "range"):
-            self.first_byte.record(round(answer.first_byte_s * 1e6))
-        us = round((time.monotonic() - line.began) * 1e6)
-        moved = self._steps.take(request, answer)
-        self.latency.record(us)
-        self._recent.record(us)
-        self.ops += 1
-        self._tick_ops += 1
-        self.bytes += moved
-        self._tick_bytes += moved
+            self._first_bytes_us.append(answer.first_byte_s * 1e6)
+        self._moved += self._steps.take(request, answer)
+        if len(self._latencies_us) >= FOLDED:
+            self._fold()
         line.request = None
-        self._steps.finish(request, done=True)
         self._proceed(line)
 
     def _failed(self, line: _Line, problem: str, *, keeps: bool = False) -> None:
@@ -238,26 +243,28 @@ class Load:
         if not line.again and not problem.startswith("4"):
             line.again = True
             self.retried += 1
+            if request.hashed is not None:
+                request.hashed.reset()
             self._pause(line)
             return
         self.errors[problem] = self.errors.get(problem, 0) + 1
         self._tick_errors += 1
         line.request = None
-        self._steps.finish(request, done=False)
+        self._steps.give_up(request)
         self._pause(line)
 
     # --- its socket ---
 
-    def _connect(self, line: _Line) -> bool:
+    def _connect(self, line: _Line) -> Connection | None:
         endpoint = self.job.endpoint
         try:
             connection = open_connection(endpoint.host, endpoint.port, tls=endpoint.tls, buffer=self._buffer)
         except OSError:
-            return False
+            return None
         line.connection, line.descriptor, line.writing = connection, connection.fileno(), False
         self._lines[line.descriptor] = line
         self._poller.watch(line.descriptor, _READABLE, known=False)
-        return True
+        return connection
 
     def _hang_up(self, line: _Line) -> None:
         connection, line.connection = line.connection, None

@@ -79,10 +79,11 @@ async def exchange(raw: bytes, *, cut: int, times: int = 1, **how: bool) -> tupl
 PLAIN = b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\nETag: "x"\r\n\r\nhello world'
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n6;a=b\r\n world\r\n0\r\n\r\n"
 CONTINUED = b"HTTP/1.1 100 Continue\r\n\r\n" + PLAIN
+ODD = b"HTTP/1.1 200\r\nX-Content-Length: 3\r\ncontent-LENGTH:\t11 \r\nConnection: closer\r\n\r\nhello world"
 
 
 @pytest.mark.parametrize("cut", [1, 7, 4096])
-@pytest.mark.parametrize("raw", [PLAIN, CHUNKED, CONTINUED], ids=["length", "chunks", "continue"])
+@pytest.mark.parametrize("raw", [PLAIN, CHUNKED, CONTINUED, ODD], ids=["length", "chunks", "continue", "odd"])
 def test_answers_are_read_however_they_are_cut(raw: bytes, cut: int) -> None:
     answers, sunk, stays = asyncio.run(exchange(raw, cut=cut, times=3))
     assert [(one.status, one.size) for one in answers] == [(200, 11)] * 3
@@ -95,10 +96,16 @@ def test_the_body_of_a_refusal_is_kept_and_not_given_to_the_sink() -> None:
     assert (answers[0].status, bytes(answers[0].body), sunk, stays) == (503, b"no", [b""], False)
 
 
+def test_the_last_chunks_of_a_connection_are_kept_whatever_the_case_of_its_headers() -> None:
+    raw = CHUNKED.replace(b"Transfer-Encoding: chunked", b"CONNECTION:Close \r\ntransfer-encoding: CHUNKED")
+    answers, sunk, stays = asyncio.run(exchange(raw, cut=9, keep=True))
+    assert (answers[0].size, bytes(answers[0].body), sunk, stays) == (11, b"hello world", [b""], False)
+
+
 def test_the_answer_to_head_has_no_body_whatever_its_length_says() -> None:
     raw = b'HTTP/1.1 200 OK\r\nContent-Length: 999\r\nETag: "x"\r\n\r\n'
     answers, _, stays = asyncio.run(exchange(raw, cut=100, times=2, bodyless=True))
-    assert [one.header(b"etag") for one in answers] == [b'"x"'] * 2 and stays
+    assert [(one.status, one.size) for one in answers] == [(200, 0)] * 2 and stays
 
 
 @pytest.mark.parametrize("raw", [PLAIN + b"!", b"SSH-2.0-x y z\r\n\r\n", b"HTTP/1.1 200 OK\r\n" + b"a" * 70_000])
@@ -142,7 +149,7 @@ def test_a_body_that_the_server_takes_slowly_is_sent_whole_and_a_refusal_of_it_e
     async def run() -> None:
         for head, status in ((b"PUT", 200), (b"NO", 403)):
             # The sockets alone may take 8 MiB before the client reads an answer: what is refused has no end.
-            body = [piece] * (size // len(piece)) if status == 200 else itertools.repeat(piece)
+            body = [b"", piece] * (size // len(piece)) if status == 200 else itertools.repeat(piece)
             async with serving(talk) as where:
                 with closing(await waiting(partial(open_connection, *where))) as connection:
                     answer = await waiting(partial(connection.ask, head + b"\r\n\r\n", body, timeout_s=20))

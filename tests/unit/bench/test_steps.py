@@ -37,6 +37,19 @@ def test_degraded_ones_are_gets(operation: str) -> None:
     assert request is not None and request.operation == "get" and request.head.startswith(b"GET /bucket/20000/")
 
 
+@pytest.mark.parametrize(
+    ("phase", "shared"),
+    [({}, 5), ({"operation": "head"}, 5), ({"verify": True}, 0), ({"operation": "range"}, 0)],
+)
+def test_so_many_reads_are_shared_and_only_those_that_are_always_the_same(
+    phase: dict[str, object], shared: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("objstore.bench.steps.REMEMBERED", 5)
+    found = steps(**phase)
+    asked = [found.next() for _ in range(500)]
+    assert sum(times > 1 for times in Counter(map(id, asked)).values()) == shared
+
+
 def test_a_range_lies_inside_of_its_object() -> None:
     found = steps(operation="range", range_size=500)
     for _ in range(200):
@@ -53,7 +66,7 @@ def test_a_put_that_failed_is_asked_again_and_a_bound_is_kept() -> None:
     )
     one, two = found.next(), found.next()
     assert one is not None and two is not None and (one.number, two.number) == (3, 4) and found.next() is None
-    found.finish(one, done=False)
+    found.give_up(one)
     again = found.next()
     assert again is not None and again.number == 3 and found.next() is None
     assert found.written == 5
@@ -65,8 +78,8 @@ def test_wrong_bytes_of_the_right_length_are_a_mismatch() -> None:
         request = found.next()
         assert request is not None and request.sink is not None
         body = b"".join(Content(JOB.seed).pieces(request.key, 20_000))
-        request.sink.update(body[: len(body) - len(damage)] + damage)
-        assert found.take(request, Answer(200, b"", size=20_000)) == 20_000
+        request.sink(memoryview(body[: len(body) - len(damage)] + damage))
+        assert found.take(request, Answer(200, size=20_000)) == 20_000
     assert (found.verified, found.mismatches) == (2, 1)
 
 
@@ -78,5 +91,15 @@ def test_a_mixed_load_reads_what_nobody_else_uses() -> None:
         assert request is not None and request.number not in under_way
         under_way[request.number] = request.operation
         if turn % 3 == 0:
-            found.finish(request, done=True)
+            found.take(request, Answer(200))
             del under_way[request.number]
+
+
+def test_what_a_mixed_load_has_given_up_is_read_again() -> None:
+    found, asked = steps(operation="mixed"), Counter[int]()
+    for _ in range(20):
+        request = found.next()
+        assert request is not None
+        asked[request.number] += request.operation in ("get", "head")
+        found.give_up(request)
+    assert max(asked.values()) > 1

@@ -1,0 +1,68 @@
+"""What one process of the load counts, against a server that answers with given bytes."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import msgspec
+import pytest
+
+from objstore.bench import worker
+from objstore.bench.content import Content
+from objstore.bench.model import Done, Endpoint, Job, Phase, Tick
+from objstore.bench.steps import key_of
+from tests.unit.bench.test_connection import serving, waiting
+
+SEED, SIZE = 7, 100
+GOOD = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % SIZE + b"".join(Content(SEED).pieces(key_of(0, 0), SIZE))
+PHASE = Phase("get", SIZE, 1, 60.0, 0.0, verify=True)
+
+
+@pytest.fixture(autouse=True)
+def ticks(monkeypatch: pytest.MonkeyPatch) -> list[Tick]:
+    said: list[Tick] = []
+    monkeypatch.setattr(worker, "say", said.append)
+    monkeypatch.setattr(worker, "TICK_S", 0.02)
+    return said
+
+
+def load(phase: Phase, answers: list[tuple[float, bytes]]) -> Done:
+    """`answers`: (not before so many seconds since the beginning, what is sent). The load ends with the last."""
+    left = answers[::-1]
+    running: list[worker.Load] = []
+
+    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while left and await reader.read(4096):
+            at_s, raw = left.pop()
+            await asyncio.sleep(running[0].job.begin_s + at_s - time.monotonic())
+            if not left:
+                running[0].end_early()
+            writer.write(raw)
+
+    async def run() -> Done:
+        async with serving(talk) as (host, port):
+            job = Job(Endpoint("x", host, port, "key", "secret"), "b", "", phase, SEED, 0, 1, [1], 0, time.monotonic())
+            running.append(worker.Load(job))
+            return await waiting(running[0].run)
+
+    return asyncio.run(run())
+
+
+@pytest.mark.parametrize("folded", [3, 1000])
+def test_all_answers_after_the_warmup_are_counted_and_no_other(
+    folded: int, ticks: list[Tick], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(worker, "FOLDED", folded)
+    monkeypatch.setattr(worker, "TICK_S", 0.7)  # the warm-up ends before the first
+    done = load(msgspec.structs.replace(PHASE, warmup_s=0.5), [(0, GOOD)] * 4 + [(1.0, GOOD)] * 7)
+    assert (done.ops, done.bytes, done.verified) == (7, 7 * SIZE, 11)
+    assert sum(count for _, count in done.counts) == sum(count for _, count in done.first_counts) == 7
+    assert (ticks[0].ops, ticks[0].bytes) == (4, 4 * SIZE)
+
+
+def test_half_an_answer_times_out_and_is_no_part_of_what_is_verified(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker, "TIMEOUT_S", 0.5)
+    done = load(PHASE, [(0, GOOD[:-10]), (0, GOOD)])
+    assert (done.ops, done.retried, done.errors, done.verified, done.mismatches) == (1, 1, {}, 1, 0)
+    assert done.longest_us >= 500_000
