@@ -71,10 +71,11 @@ def test_pages_of_any_size_join_to_the_whole_list(prefix: str) -> None:
 def test_a_partition_with_several_shards_of_the_bucket_is_not_asked_again_and_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    rounds: list[int] = []
+    """By chance one with a single shard may be: in one list of four some partition has more keys than a page."""
+    asked: list[int] = []
 
     def counted(peers: Peers, what: Range, starts: Starts, *more: Any) -> Any:
-        rounds.append(len(starts))
+        asked.extend(starts)
         return agreed_pages(peers, what, starts, *more)
 
     async def main() -> None:
@@ -82,12 +83,13 @@ def test_a_partition_with_several_shards_of_the_bucket_is_not_asked_again_and_ag
             engine = sim.engines[0]
             for number in itertools.count():
                 name = f"b{number}"
-                if max(engine.peers.topology.partitions_of((await engine.create_bucket(name)).id).values()) >= 4:
+                shards = engine.peers.topology.partitions_of((await engine.create_bucket(name)).id)
+                if crowded := [partition for partition, count in shards.items() if count >= 4]:
                     break
             for number in range(400):
                 await engine.put_object(name, f"k{number:03d}", body(b""), 0, {})
             monkeypatch.setattr(listing, "agreed_pages", counted)
             assert (await engine.list_objects(name, limit=200)).keys == [f"k{number:03d}" for number in range(200)]
-            assert len(rounds) == 1
+            assert asked.count(crowded[0]) == 1
 
     run(main, 4)
