@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias
+
+import msgspec
 
 from objstore.model.errors import ObjstoreError
 from objstore.model.filepart import FilePart
@@ -201,7 +203,7 @@ class Boards(Protocol):
         """Theirs are wanted, if they are here. Does not wait."""
 
 
-class Later(NamedTuple):
+class Later(msgspec.Struct, frozen=True):
     """An answer that counts once `done` is; if that fails, its error is the answer."""
 
     done: asyncio.Future[None]

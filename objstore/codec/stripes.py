@@ -37,13 +37,18 @@ class SegmentShape:
     cell_size: int
     stripes: int = field(init=False, repr=False, compare=False)
     _last: int = field(init=False, repr=False, compare=False)  # coding length of the last stripe
+    _last_cells: tuple[int, ...] = field(init=False, repr=False, compare=False)  # their stored bytes, by shard
 
     def __post_init__(self) -> None:
         assert self.length > 0 and self.k > 0 and self.m >= 0 and self.cell_size > 0
         full = self.k * self.cell_size
         stripes = -(-self.length // full)
+        rest = self.length - (stripes - 1) * full
+        last = -(-rest // self.k)
+        data_cells = [max(0, min(last, rest - shard * last)) for shard in range(self.k)]
         object.__setattr__(self, "stripes", stripes)
-        object.__setattr__(self, "_last", -(-(self.length - (stripes - 1) * full) // self.k))
+        object.__setattr__(self, "_last", last)
+        object.__setattr__(self, "_last_cells", (*data_cells, *[last] * self.m))
 
     def stripe_length(self, stripe: int) -> int:
         """Bytes of the segment that are in this stripe."""
@@ -59,11 +64,7 @@ class SegmentShape:
     def cell_length(self, shard: int, stripe: int) -> int:
         """Stored bytes of a cell, without its checksum."""
         assert 0 <= shard < self.k + self.m and 0 <= stripe < self.stripes
-        if stripe < self.stripes - 1:
-            return self.cell_size
-        if shard >= self.k:
-            return self._last
-        return max(0, min(self._last, self.stripe_length(stripe) - shard * self._last))
+        return self._last_cells[shard] if stripe == self.stripes - 1 else self.cell_size
 
     def sealed_length(self, shard: int, stripe: int) -> int:
         """Stored bytes of a cell with its checksum."""
@@ -75,8 +76,7 @@ class SegmentShape:
 
     def body_length(self, shard: int) -> int:
         """All sealed cells of a shard."""
-        last = self.stripes - 1
-        return self.cell_offset(last) + self.sealed_length(shard, last)
+        return self.cell_offset(self.stripes - 1) + self._last_cells[shard] + CHECKSUM
 
     def covering(self, offset: int, length: int) -> list[CellRange]:
         """The pieces of data cells that hold bytes [offset, offset+length) of the segment, in byte order."""

@@ -1,25 +1,41 @@
-"""Reads of registers that begin in one turn of the loop, with one message to each acceptor for all of them.
+"""What is asked of acceptors in one turn of the loop, with one message to each of them for all reads and one for all
+accepts: a message costs both sides more than what it asks for.
 
-This is the usual course of a `ReadRound` and no other: a majority is asked after the read began, and all of it reports
-one ballot. Whatever else happens (ballots differ, somebody refuses, fails, is late, or is of a release without such
-messages) the read has no result here, and takes a round of its own.
+Of reads this is the usual course of a `ReadRound` and no other: a majority is asked after the read began, and all of it
+reports one ballot. Whatever else happens (ballots differ, somebody refuses, fails, is late, or is of a release without
+such messages) the read has no result here, and takes a round of its own.
+
+Accepts only travel together. Their rounds hear of each what they would have heard of it alone: what was not simply
+accepted is sent again by itself, as the network might have done.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from objstore.engine.peers import Peers
-from objstore.model.errors import ObjstoreError
+from objstore.engine.peers import Peers, ToldBy
+from objstore.model.errors import InsufficientStorage, InvalidRequest, ObjstoreError
 from objstore.model.ids import NodeId
-from objstore.model.limits import READS_AT_ONCE_MAX
+from objstore.model.limits import KIB, REGISTERS_AT_ONCE_MAX
 from objstore.model.records import Value
 from objstore.register.acceptor import NONE
-from objstore.register.proposer import Target, forgotten
-from objstore.wire.messages import RegRead, RegReads, RegState, RegStates, Reply
+from objstore.register.proposer import Send, Target, forgotten
+from objstore.wire.messages import (
+    RegAccept,
+    RegAccepted,
+    RegAccepts,
+    RegRead,
+    RegReads,
+    RegState,
+    RegStates,
+    RegTaken,
+    Reply,
+)
+
+ACCEPTS_BYTES_MAX: Final = 512 * KIB  # of the values of a batch, unless it is one
 
 
 class Agreed(NamedTuple):
@@ -82,7 +98,7 @@ class ReadBatches:
     def read(self, target: Target, majority: tuple[NodeId, ...]) -> asyncio.Future[Agreed | None]:
         """With the data, which the first of `majority` sends."""
         loop, batch = asyncio.get_running_loop(), self._next
-        if batch is None or batch.count == READS_AT_ONCE_MAX:
+        if batch is None or batch.count == REGISTERS_AT_ONCE_MAX:
             batch = self._next = _Batch()
             loop.call_soon(self._begin, batch)
         batch.count += 1
@@ -121,3 +137,56 @@ class ReadBatches:
         for node, (_, reads) in batch.asked.items():
             for read in reads:
                 read.hear(node, None, b"")
+
+
+_Accepts = list[tuple[RegAccept, bytes, ToldBy]]
+
+
+class AcceptBatches:
+    def __init__(self, peers: Peers) -> None:
+        self._peers = peers
+        self._next: dict[NodeId, _Accepts] = {}
+        self._count = self._bytes = 0
+
+    def send(self, sends: Sequence[Send], told: ToldBy) -> None:
+        """As `Peers.send` of each. They are one step of one round: one accept for several, or no accept."""
+        _, accept, data = sends[0]
+        if not isinstance(accept, RegAccept):
+            for node, request, payload in sends:
+                self._peers.send(node, request, payload, told)
+            return
+        size = len(accept.listing) + len(accept.state) + len(data)
+        if self._count == REGISTERS_AT_ONCE_MAX or self._bytes + size > ACCEPTS_BYTES_MAX:
+            self._leave()
+        if not self._count:
+            asyncio.get_running_loop().call_soon(self._leave)
+        self._count += 1
+        self._bytes += size
+        one = accept, data, told
+        for send in sends:
+            self._next.setdefault(send.node, []).append(one)
+
+    def _leave(self) -> None:
+        batch, self._next, self._count, self._bytes = self._next, {}, 0, 0
+        for node, many in batch.items():
+            if len(many) == 1:
+                self._peers.send(node, *many[0])
+                continue
+            accepts, datas, _ = zip(*many, strict=True)
+            request = RegAccepts(list(accepts), list(map(len, datas)))
+            self._peers.send(node, request, b"".join(datas), partial(self._told, many))
+
+    def _told(self, many: _Accepts, node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
+        if isinstance(reply, RegTaken):
+            accepted = RegAccepted(reply.mark)
+            for one, is_taken in zip(many, reply.taken, strict=True):
+                if is_taken:
+                    one[2](node, accepted, b"")
+                else:
+                    self._peers.send(node, *one)
+        elif isinstance(reply, InvalidRequest | InsufficientStorage):  # it may be of one of them, or of the message
+            for one in many:
+                self._peers.send(node, *one)
+        else:
+            for _, _, told in many:
+                told(node, reply, b"")

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeAlias
 
-from objstore.engine.batching import ReadBatches
+from objstore.engine.batching import AcceptBatches, ReadBatches
 from objstore.engine.convoys import Convoys, Starved, never_starved
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
@@ -30,7 +30,7 @@ from objstore.register.change import Change, Decision, apply
 from objstore.register.proposer import Done, Promised, ReadRound, Retry, Send, ShortWrite, Target, WriteRound
 from objstore.register.quorum import majority_first, members
 from objstore.register.written import Written
-from objstore.wire.messages import RegAccepted, Reply, Request
+from objstore.wire.messages import RegAccepted, Reply
 
 HEDGE_S = 0.05  # the rest of the replicas is asked when a majority takes longer, and
 HEDGE_USUAL = 3.0  # longer than so many usual rounds, as more questions are no help to a loaded cluster;
@@ -42,7 +42,7 @@ FEW_WRITES = 16  # see `Convoys`
 TURN_S = 1.0  # how long a write waits for those of this process that came before it; then it races with them
 
 Machine: TypeAlias = ReadRound | WriteRound | ShortWrite
-Sender: TypeAlias = Callable[[NodeId, Request, bytes, ToldBy], None]
+Sender: TypeAlias = Callable[[Sequence[Send], ToldBy], None]
 
 Decide: TypeAlias = Callable[[Value, Ballot, int | None], Decision]
 """(highest value, this round's ballot, ballot time of the operation's first accept) -> Decision"""
@@ -85,6 +85,7 @@ class Registers:
         patience_s = partial(self._patience_s, ReadRound)
         self._vouching = Vouching(peers, patience_s, boards, room_bytes) if copying else None
         self._batches = ReadBatches(peers, patience_s)
+        self._accepts = AcceptBatches(peers)
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
         self._convoys = Convoys(FEW_WRITES, starved_s)
@@ -387,7 +388,7 @@ class Registers:
     async def _run(self, machine: Machine, deadline: float) -> Done | Retry:
         """Drive one round to its outcome. Of answers that come later only the marks of accepts count."""
         began, kind = self._clock.monotonic(), type(machine)
-        running = _Running(machine, self._peers.send, self._keep_also)
+        running = _Running(machine, self._accepts.send, self._keep_also)
         running.begin(self._patience_s(kind), deadline - began)
         try:
             await running.finished
@@ -427,9 +428,9 @@ class _Running:
     def stop(self) -> None:
         self._timer.cancel()
 
-    def _advance(self, sends: Iterable[Send]) -> None:
-        for node, request, payload in sends:
-            self._send(node, request, payload, self._told)
+    def _advance(self, sends: Sequence[Send]) -> None:
+        if sends:
+            self._send(sends, self._told)
         if self._machine.outcome is not None:
             self._end()
 

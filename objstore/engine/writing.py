@@ -16,6 +16,8 @@ from itertools import product
 from math import ceil, inf
 from typing import Any
 
+from msgspec.structs import replace
+
 from objstore.codec.envelope import EnvelopeHeader, encode_header, shape_of
 from objstore.codec.erasure import Codec, get_codec
 from objstore.codec.stripes import SegmentShape
@@ -153,28 +155,25 @@ class SegmentWriter:
         self._segment = segment
         self._codec = codec
         self.partition = topology.partition_of_blob(ref.id, segment)
-        self._headers = [
-            EnvelopeHeader(
-                cluster_id=label.cluster_id,
-                bucket=label.bucket,
-                bucket_name=label.bucket_name,
-                key=label.key,
-                blob=ref.id,
-                blob_size=ref.size,
-                segment=segment,
-                shard=shard,
-                epoch=topology.epoch,
-                codec=ref.codec,
-                k=ref.k,
-                m=ref.m,
-                cell_size=ref.cell_size,
-                segment_length=ref.segment_length(segment),
-                created_ms=label.created_ms,
-                about=label.about,
-            )
-            for shard in range(ref.k + ref.m)
-        ]
-        self.shape: SegmentShape = shape_of(self._headers[0])
+        self._header = EnvelopeHeader(
+            cluster_id=label.cluster_id,
+            bucket=label.bucket,
+            bucket_name=label.bucket_name,
+            key=label.key,
+            blob=ref.id,
+            blob_size=ref.size,
+            segment=segment,
+            shard=0,
+            epoch=topology.epoch,
+            codec=ref.codec,
+            k=ref.k,
+            m=ref.m,
+            cell_size=ref.cell_size,
+            segment_length=ref.segment_length(segment),
+            created_ms=label.created_ms,
+            about=label.about,
+        )
+        self.shape: SegmentShape = shape_of(self._header)
         owners, handoff = topology.data_owners(self.partition), topology.handoff(self.partition)
         self._placer = Placer(owners, handoff, peers.takes_data, peers.is_full)
         if self._placer.owners_usable <= ref.k and sum(map(peers.takes_data, topology.node_ids)) <= ref.k:
@@ -184,9 +183,9 @@ class SegmentWriter:
         self._adding: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        for shard, header in enumerate(self._headers):
+        for shard in range(self._ref.k + self._ref.m):
             fragment = FragmentId(self._ref.id, self._segment, shard)
-            encoded = encode_header(header)
+            encoded = encode_header(replace(self._header, shard=shard))
             length = len(encoded) + self.shape.body_length(shard)
             kind = OneShot if length <= ONE_SHOT_BYTES_MAX else Stream
             self._sinks.append(kind(self._peers, self._placer, self.partition, fragment, encoded, length))

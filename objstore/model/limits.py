@@ -29,7 +29,7 @@ NODE_CAPACITY_MIN = 64 * MIB  # the volumes and the index of an empty node need 
 FRAME_BYTES_MAX = 32 * MIB  # one RPC message with its payload
 RPC_PAYLOAD_BYTES_MAX = 16 * MIB
 SCAN_RECORDS_MAX = 1024  # records in one page of a register or fragment scan
-READS_AT_ONCE_MAX = 64  # of registers, in one message
+REGISTERS_AT_ONCE_MAX = 64  # read or accepted by one message
 SCAN_BYTES_MAX = 4 * MIB  # bytes in one page of a scan that carries values
 
 BUCKET_SHARDS = 16  # metadata shards of a bucket, fixed at its creation

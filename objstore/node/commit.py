@@ -99,7 +99,7 @@ class _Entry(msgspec.Struct, eq=False):
     weight: int
 
 
-class _Stored(NamedTuple):
+class _Stored(msgspec.Struct, frozen=True):
     full: dict[int, OSError]  # volumes, whose entries are not in the commit
     appended: Batch | None  # the end of the journal
     indexed: bool  # rows that waited are in the store

@@ -250,7 +250,9 @@ class Compactor:
             partition = int.from_bytes(row.place[:2], "big")
             tag = rows.read_fence(self._kv, partition)
             ballot = held.acceptor.accepted
-            records.append(form.encode_value(partition, tag, row.place[2:], ballot, *held[1:]))
+            records.append(
+                form.encode_value(partition, tag, row.place[2:], ballot, held.listing, held.state, held.data)
+            )
             size += len(records[-1])
         return Planned((), records)
 

@@ -334,10 +334,7 @@ def _record_at(window: _Window, at: int, size: int, mark: bytes, salt: bytes) ->
 
 
 def _checksum(salt: bytes, length: bytes, record: bytes) -> int:
-    state = xxhash.xxh3_64(salt)
-    state.update(length)
-    state.update(record)
-    return state.intdigest()
+    return xxhash.xxh3_64_intdigest(salt + length + record)
 
 
 def is_blank(read: Callable[[int, int], bytes], size: int) -> bool:

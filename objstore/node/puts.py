@@ -8,7 +8,8 @@ the copy that is here.
 from __future__ import annotations
 
 import asyncio
-from typing import NamedTuple
+
+import msgspec
 
 from objstore.codec.envelope import EnvelopeHeader, decode_header, verify_body
 from objstore.model import limits
@@ -24,7 +25,7 @@ SMALL_BYTES_MAX = 2 * limits.MIB  # up to here whoever commits writes too: a thr
 _Answer = tuple[Reply, Buffer]
 
 
-class _Arrival(NamedTuple):
+class _Arrival(msgspec.Struct, frozen=True):
     request: FragPut
     payload: Buffer
     header: EnvelopeHeader

@@ -19,7 +19,7 @@ BYTES_MAX: Final = 8 * MIB
 _OBJECTS_BYTES: Final = 600  # what Python needs for an entry besides the bytes in it
 
 
-class _Known(msgspec.Struct, frozen=True):
+class _Known(msgspec.Struct, frozen=True, gc=False):
     held: Held
     whole: bool  # with its data
     weight: int
@@ -38,19 +38,15 @@ class Recent:
 
     def keep(self, place: bytes, held: Held, *, whole: bool = True) -> None:
         """NOTHING is not kept: there is no end of names that are not taken."""
-        self.drop(place)
+        if (old := self._known.pop(place, None)) is not None:
+            self._bytes -= old.weight
         if held == NOTHING:
             return
         weight = len(place) + len(held.listing) + len(held.state) + len(held.data) + _OBJECTS_BYTES
         self._known[place] = _Known(held, whole, weight)
         self._bytes += weight
         while self._bytes > self._bytes_max:
-            self.drop(next(iter(self._known)))
-
-    def drop(self, place: bytes) -> None:
-        known = self._known.pop(place, None)
-        if known is not None:
-            self._bytes -= known.weight
+            self._bytes -= self._known.popitem(last=False)[1].weight
 
     def clear(self) -> None:
         self._known.clear()

@@ -4,17 +4,29 @@ from __future__ import annotations
 
 import struct
 from array import array
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final, NamedTuple
+
+import msgspec
 
 from objstore.node import register_rows as rows
 from objstore.node.journal_format import encode_promise, encode_value, value_length
-from objstore.node.register_rows import NOTHING, Held
+from objstore.node.register_rows import Held
 from objstore.ports import Write
-from objstore.register.acceptor import NONE
+from objstore.register.acceptor import EMPTY, NONE
 from objstore.register.scan import hash_of
 
 _WHOLE: Final = struct.Struct(">QQ")  # count, digest
+
+
+class Step(msgspec.Struct, frozen=True, gc=False):
+    """Of one register, asked for under this tag. One that is forgotten is as NOTHING afterwards."""
+
+    partition: int
+    tag: int
+    place: bytes
+    before: Held
+    after: Held
 
 
 class Whole(NamedTuple):
@@ -40,11 +52,20 @@ class Totals:
         self.digests[partition] ^= hash_of(row.place[2:], row.accepted)
         self.live[partition] += row.record_length
 
-    def add(self, partition: int, made: Changes) -> None:
-        self.counts[partition] += made.born
-        self.digests[partition] ^= made.digest
-        self.live[partition] += made.grown
-        self.changes[partition] += made.accepted
+    def add(self, step: Step) -> None:
+        partition, key = step.partition, step.place[2:]
+        old, new = step.before.acceptor.accepted, step.after.acceptor.accepted
+        if old == new:
+            return
+        self.changes[partition] += 1
+        if old != NONE:
+            self.counts[partition] -= 1
+            self.digests[partition] ^= hash_of(key, old)
+            self.live[partition] -= _length(key, step.before)
+        if new != NONE:
+            self.counts[partition] += 1
+            self.digests[partition] ^= hash_of(key, new)
+            self.live[partition] += _length(key, step.after)
 
     def drop(self, partition: int) -> None:
         self.counts[partition] = self.digests[partition] = self.live[partition] = 0
@@ -54,41 +75,28 @@ class Totals:
         return Whole(_WHOLE.pack(self.counts[partition], self.digests[partition]), self.changes[partition])
 
 
-class Changes:
-    """Of registers of one partition that are stored together. `told`: records of them that are known already."""
-
-    __slots__ = ("accepted", "born", "digest", "grown", "light", "records", "writes")
-
-    def __init__(self, told: Iterable[bytes] = ()) -> None:
-        self.writes: list[Write] = []
-        self.records = list(told)
-        self.born = 0  # present registers that there are more
-        self.accepted = 0  # registers with another value
-        self.digest = 0  # by what the digest of the partition changes (xor)
-        self.grown = 0  # bytes of present registers in the journal
-        self.light = True  # the rows can be made again from the records
-
-    def add(self, partition: int, tag: int, place: bytes, before: Held, after: Held) -> None:
-        """NOTHING is no row, and `told` are its records."""
-        key = place[2:]
-        gone = after == NOTHING
-        self.writes += rows.removal(place, before) if gone else rows.writes_for(place, after, before)
-        self.light = self.light and not gone
-        old, new = before.acceptor.accepted, after.acceptor.accepted
-        if old == new:
-            if not gone:
-                self.records.append(encode_promise(partition, key, after.acceptor.promised))
-            return
-        self.accepted += 1
-        if old != NONE:
-            self.born -= 1
-            self.digest ^= hash_of(key, old)
-            self.grown -= _length(key, before)
-        if new != NONE:
-            self.born += 1
-            self.digest ^= hash_of(key, new)
-            self.grown += _length(key, after)
-            self.records.append(encode_value(partition, tag, key, new, *after[1:]))
+def stored(steps: Sequence[Step]) -> tuple[list[Write], list[bytes], bool]:
+    """Their rows, their records in the journal, and whether the rows can be made again from these. What is forgotten
+    has no record here."""
+    writes: list[Write] = []
+    records: list[bytes] = []
+    is_light = True
+    for step in steps:
+        place, before, after = step.place, step.before, step.after
+        ballots = after.acceptor
+        if ballots == EMPTY:
+            writes += rows.removal(place, before)
+            is_light = False
+            continue
+        writes += rows.writes_for(place, after, before)
+        if ballots.accepted == before.acceptor.accepted:
+            records.append(encode_promise(step.partition, place[2:], ballots.promised))
+        else:
+            record = encode_value(
+                step.partition, step.tag, place[2:], ballots.accepted, after.listing, after.state, after.data
+            )
+            records.append(record)
+    return writes, records, is_light
 
 
 def _length(key: bytes, held: Held) -> int:

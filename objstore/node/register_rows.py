@@ -19,6 +19,9 @@ import struct
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+import msgspec
+from msgspec.structs import replace
+
 from objstore.model.errors import Corrupt
 from objstore.node.index import PAGE as PAGE
 from objstore.node.index import rows_of, successor
@@ -46,7 +49,7 @@ _GROUP_PAGE = 256
 _AHEAD = 2  # rows read beyond those asked for, since some do not count
 
 
-class Held(NamedTuple):
+class Held(msgspec.Struct, frozen=True, gc=False):
     """One register: the acceptor's ballots and the accepted value (model.records.Value)."""
 
     acceptor: AcceptorState
@@ -96,29 +99,16 @@ def stored_key(place: bytes) -> bytes:
 
 def writes_for(place: bytes, held: Held, previous: Held) -> list[Write]:
     """Rows that turn `previous` into `held`. A new promise alone leaves `inline` as it is."""
-    key = stored_key(place)
-    large = len(held.state) > STATE_IN_ROW_MAX
-    row = b"".join(
-        (
-            _ROW.pack(
-                _FORMAT,
-                held.acceptor.promised,
-                held.acceptor.accepted,
-                len(held.listing),
-                len(held.state),
-                len(held.data),
-                len(place) if len(place) > CUT else 0,
-            ),
-            place if len(place) > CUT else b"",
-            held.listing,
-            b"" if large else held.state,
-        )
+    key, ballots, state, data = stored_key(place), held.acceptor, held.state, held.data
+    long_place = place if len(place) > CUT else b""
+    in_row, in_inline = (b"", state) if len(state) > STATE_IN_ROW_MAX else (state, b"")
+    head = _ROW.pack(
+        _FORMAT, ballots.promised, ballots.accepted, len(held.listing), len(state), len(data), len(long_place)
     )
-    writes: list[Write] = [(REG, key, row)]
-    if held.acceptor.accepted != previous.acceptor.accepted:
-        if large or held.data:
-            inline = b"".join((held.acceptor.accepted, held.state if large else b"", held.data))
-            writes.append((INLINE, key, inline))
+    writes: list[Write] = [(REG, key, b"".join((head, long_place, held.listing, in_row)))]
+    if ballots.accepted != previous.acceptor.accepted:
+        if in_inline or data:
+            writes.append((INLINE, key, b"".join((ballots.accepted, in_inline, data))))
         elif previous.data or len(previous.state) > STATE_IN_ROW_MAX:
             writes.append((INLINE, key, None))
     return writes
@@ -229,12 +219,12 @@ def caught_up(kv: KV, records: Iterable[Record]) -> list[Write]:
         place = place_of(record.partition, record.key)
         if place not in after:
             before[place] = after[place] = load(kv, place)
-        (promised, accepted), ballot = after[place].acceptor, record.ballot
+        promised, accepted, ballot = after[place].acceptor.promised, after[place].acceptor.accepted, record.ballot
         if isinstance(record, Value) and ballot > accepted:
             state = AcceptorState(max(promised, ballot), ballot)
             after[place] = Held(state, record.listing, record.state, record.data)
         elif isinstance(record, Promise) and ballot > promised:
-            after[place] = after[place]._replace(acceptor=AcceptorState(ballot, accepted))
+            after[place] = replace(after[place], acceptor=AcceptorState(ballot, accepted))
     return [write for place, held in after.items() for write in writes_for(place, held, before[place])]
 
 
@@ -273,7 +263,7 @@ def _held(kv: KV, place: bytes, row: Row | None, with_data: bool, ahead: Ahead) 
 
 def reservation(partition: int, ballot: bytes) -> list[Write]:
     """Rows for what all absent registers of the partition have promised."""
-    return writes_for(place_of(partition, b""), NOTHING._replace(acceptor=AcceptorState(ballot, NONE)), NOTHING)
+    return writes_for(place_of(partition, b""), replace(NOTHING, acceptor=AcceptorState(ballot, NONE)), NOTHING)
 
 
 def read_reserved(kv: KV, partition: int) -> bytes:

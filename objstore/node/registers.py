@@ -19,8 +19,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 import msgspec
+from msgspec.structs import replace
 
-from objstore.model import limits
 from objstore.model.errors import InvalidRequest, ObjstoreError
 from objstore.model.records import register_of
 from objstore.node import register_rows as rows
@@ -30,8 +30,9 @@ from objstore.node.commit import GroupCommit, Planned
 from objstore.node.journal_format import encode_drop, encode_fence, encode_forget
 from objstore.node.pace import Pace
 from objstore.node.recent import Recent
-from objstore.node.register_changes import Changes, Totals, Whole
+from objstore.node.register_changes import Step, Totals, Whole, stored
 from objstore.node.register_pages import list_pages, look_at, pull_page, scan_page
+from objstore.node.register_requests import accepts_in, check_value, real, values_in
 from objstore.node.register_rows import NOTHING, Held
 from objstore.node.space import Space
 from objstore.ports import KV, Buffer, Later
@@ -44,6 +45,7 @@ from objstore.wire.messages import (
     PageAsk,
     RegAccept,
     RegAccepted,
+    RegAccepts,
     RegChanged,
     RegChanges,
     RegDigested,
@@ -63,11 +65,10 @@ from objstore.wire.messages import (
     RegScan,
     RegStale,
     RegState,
+    RegTaken,
     Reply,
 )
 
-LISTING_BYTES_MAX = 4 * limits.KIB
-VALUE_BYTES_MAX = limits.SCAN_BYTES_MAX  # one register always fits a page
 DROP_REGISTERS_MAX = 50_000  # forgotten in one commit, unless one partition alone has more
 
 _Answer = tuple[Reply, Buffer]
@@ -151,44 +152,65 @@ class RegisterStore:
         place = rows.place_of(request.partition, request.key)
         held, floor = self._current(request.partition, place), self._absent.floor(request.partition)
         before = self._absent.state(request.partition, held.acceptor)
-        state, granted = acceptor.prepare(before, _ballot(request.ballot), floor)
+        state, granted = acceptor.prepare(before, real(request.ballot), floor)
         if not granted:
             return RegRefused(acceptor.refusal(before, floor)), b""
         if acceptor.is_joint(request.tag) and request.tag > self._fence(request.partition):
             self._raise_fence([request.partition], request.tag)
-        done = self._put(request.partition, request.tag, [(place, held, held._replace(acceptor=state))])
+        done = self._put([Step(request.partition, request.tag, place, held, replace(held, acceptor=state))])
         report = self._report(request.partition, held)
         if not self._space.has_room_for_register():
-            report = msgspec.structs.replace(report, full=True)
+            report = replace(report, full=True)
         return Later(done, (report, held.data if request.with_data else b""))
 
     def accept(self, request: RegAccept, payload: Buffer) -> _Answer | Later:
-        if request.tag < self._fence(request.partition):
-            return self._stale(request.partition), b""
-        _check_value(request.listing, request.state, len(payload))
-        place = rows.place_of(request.partition, request.key)
-        held, floor = self._current(request.partition, place), self._absent.floor(request.partition)
-        before = self._absent.state(request.partition, held.acceptor)
-        state, granted = acceptor.accept(before, _ballot(request.ballot), floor)
+        step = self._accepting(request, bytes(payload))
+        if isinstance(step, Step):
+            done = self._put([step])
+            return Later(done, (RegAccepted(self.changed.mark if request.marked else 0), b""))
+        if step is not None:
+            return step, b""
+        place, answer = rows.place_of(request.partition, request.key), (RegAccepted(), b"")
+        return Later(self._commits.submit(), answer) if place in self._queued else answer
+
+    def accept_many(self, request: RegAccepts, payload: Buffer) -> _Answer | Later:
+        """Each register once, so that all are as they were accepted at the mark of the last."""
+        steps: dict[bytes, Step] = {}
+        taken: list[bool] = []
+        for one, data in accepts_in(request, payload):
+            step = self._accepting(one, data)
+            taken.append(isinstance(step, Step) and steps.setdefault(step.place, step) is step)
+        if not steps:
+            return RegTaken(taken), b""
+        done = self._put(list(steps.values()))
+        return Later(done, (RegTaken(taken, self.changed.mark), b""))
+
+    def _accepting(self, request: RegAccept, data: bytes) -> Step | RegStale | RegRefused | None:
+        """What is to be stored, or why not. None: a repeat, of which the first may still be on its way to the disk."""
+        partition = request.partition
+        if request.tag < self._fence(partition):
+            return self._stale(partition)
+        check_value(request.listing, request.state, data)
+        place = rows.place_of(partition, request.key)
+        held, floor = self._current(partition, place), self._absent.floor(partition)
+        before = self._absent.state(partition, held.acceptor)
+        state, granted = acceptor.accept(before, real(request.ballot), floor)
         if not granted:
-            return RegRefused(acceptor.refusal(before, floor)), b""
-        if state == held.acceptor:  # a repeat: the first one may still be on its way to the disk
-            answer = RegAccepted(), b""
-            return Later(self._commits.submit(), answer) if place in self._queued else answer
+            return RegRefused(acceptor.refusal(before, floor))
+        if state == held.acceptor:
+            return None
         # Tombstones are let through: deletes must work on a full disk. So is the value of a ballot that was promised:
         # its proposer was told then how full the disk is, and may only want to settle what is there (`full`).
-        if (request.listing or payload) and held.acceptor.promised != state.accepted:
+        if (request.listing or data) and held.acceptor.promised != state.accepted:
             self._space.need_for_register()
-        taken = Held(state, request.listing, request.state, bytes(payload))
-        done = self._put(request.partition, request.tag, [(place, held, taken)])
-        return Later(done, (RegAccepted(self.changed.mark if request.marked else 0), b""))
+        return Step(partition, request.tag, place, held, Held(state, request.listing, request.state, data))
 
     def reserve(self, request: RegReserve, payload: Buffer) -> _Answer | Later:
         partition = request.partition
         if request.tag < self._fence(partition):
             return self._stale(partition), b""
         known = max(self._absent.reserved(partition), self._absent.floor(partition))
-        if _ballot(request.ballot) <= known:
+        if real(request.ballot) <= known:
             return Later(self._commits.submit(), (RegRefused(known), b""))  # new owners count it as the promise
         full = not self._space.has_room_for_register()
         answer = RegState(NONE, b"", b"", self._absent.floor(partition), full)
@@ -200,34 +222,21 @@ class RegisterStore:
         if request.tag < self._fence(request.partition):
             return self._stale(request.partition), b""
         self._space.need_for_register()
-        count = len(request.keys)
-        lists = (request.listings, request.states, request.data_lengths)
-        if len(request.ballots) != 16 * count or any(len(one) != count for one in lists):
-            raise InvalidRequest("RegInstall: its lists differ in length")
-        if min(request.data_lengths, default=0) < 0 or sum(request.data_lengths) != len(payload):
-            raise InvalidRequest("RegInstall: the data lengths do not add up to the payload")
-        view = memoryview(payload)
-        changed: dict[bytes, tuple[Held, Held]] = {}  # place -> before, after
+        steps: dict[bytes, Step] = {}
         wait = False
-        offset = 0
-        for index, key in enumerate(request.keys):
-            length = request.data_lengths[index]
-            listing, state = request.listings[index], request.states[index]
-            _check_value(listing, state, length)
+        for key, ballot, listing, state, data in values_in(request, payload):
+            check_value(listing, state, data)
             place = rows.place_of(request.partition, key)
-            if place in changed:
+            if place in steps:
                 raise InvalidRequest("RegInstall: a key appears twice")
             held = self._current(request.partition, place)
-            ballot = _ballot(request.ballots[16 * index : 16 * index + 16])
             before = self._absent.state(request.partition, held.acceptor)
             ballots, taken = acceptor.install(before, ballot, self._absent.floor(request.partition))
             if taken:
-                data = bytes(view[offset : offset + length])
-                changed[place] = (held, Held(ballots, listing, state, data))
+                steps[place] = Step(request.partition, request.tag, place, held, Held(ballots, listing, state, data))
             wait = wait or place in self._queued
-            offset += length
-        if changed:
-            await self._put(request.partition, request.tag, [(place, *pair) for place, pair in changed.items()])
+        if steps:
+            await self._put(list(steps.values()))
         elif wait:
             await self._commits.submit()
         return Ok(), b""
@@ -266,7 +275,7 @@ class RegisterStore:
             if not ask.read:
                 pages[i] = self._vouched(ask, now)
             elif pages[i].digest and then is not None and then == now:
-                pages[i] = msgspec.structs.replace(pages[i], whole=then.digest)
+                pages[i] = replace(pages[i], whole=then.digest)
         return RegPaged(pages), b""
 
     def _vouched(self, ask: PageAsk, whole: Whole | None) -> Page:
@@ -306,20 +315,20 @@ class RegisterStore:
         if request.tag > self._fence(partition):
             # A late round of joint owners would bring back what the old ones still hold. (Copies ended with its fence.)
             self._raise_fence([partition], request.tag, ends_copies=False)
-        if (asked := _ballot(request.floor)) > self._absent.floor(partition):
+        if (asked := real(request.floor)) > self._absent.floor(partition):
             self._absent.raise_floor(partition, asked)
         floor = self._absent.floor(partition)
-        gone: dict[bytes, tuple[bytes, Held, Held]] = {}
+        gone: dict[bytes, Step] = {}
         for index, key in enumerate(request.keys):
             place = rows.place_of(partition, key)
             held = self._current(partition, place)
             ballot = request.ballots[16 * index : 16 * index + 16]
             if held != NOTHING and acceptor.may_forget(held.acceptor, ballot, floor) and _is_dead(held, floor):
-                gone[place] = (place, held, NOTHING._replace())  # each one itself: see `settled` of _put
+                gone[place] = Step(partition, request.tag, place, held, replace(NOTHING))  # each its own: `_settled`
         if gone:
-            written = [place[2:] for place, held, _ in gone.values() if held.acceptor.accepted != NONE]
+            written = [place[2:] for place, step in gone.items() if step.before.acceptor.accepted != NONE]
             told = [encode_forget(partition, floor, written)] if written else []
-            await self._put(partition, request.tag, list(gone.values()), told)
+            await self._put(list(gone.values()), told)
         else:
             await self._commits.submit()  # a repeat: the first one may still be on its way to the disk
         return Ok(), b""
@@ -434,7 +443,8 @@ class RegisterStore:
         held = self._recent.get(place, with_data=with_data)
         if held is None:
             held = rows.load(self._kv, place, ahead=self._commits.ahead, with_data=with_data)
-            self._recent.keep(place, held, whole=with_data)
+            if held is not NOTHING:
+                self._recent.keep(place, held, whole=with_data)
         return held
 
     def _current(self, partition: int, place: bytes) -> Held:
@@ -443,44 +453,25 @@ class RegisterStore:
             return held
         return NOTHING if partition in self._dropping else self._durable(place, with_data=True)
 
-    def _put(
-        self, partition: int, tag: int, changed: list[tuple[bytes, Held, Held]], told: Sequence[bytes] = ()
-    ) -> asyncio.Future[None]:
-        """Queue new states (place, before, after); NOTHING is no row, and `told` are its records in the journal.
-        Counts and digests follow once they are durable."""
-        made = Changes(told)
-        for place, before, after in changed:
-            made.add(partition, tag, place, before, after)
-
-        def settled(error: ObjstoreError | None) -> None:
-            for place, _, after in changed:
-                if self._queued.get(place) is after:
-                    del self._queued[place]
-                if error is None:
-                    self._recent.keep(place, after)
-            if error is None:
-                self.totals.add(partition, made)
-
-        done = self._commits.submit(made.writes, records=made.records, light=made.light, settled=settled)
-        for place, before, after in changed:
-            self._queued[place] = after
-            if before.acceptor.accepted != after.acceptor.accepted:
-                self.changed.add(place[2:])
+    def _put(self, steps: list[Step], told: Sequence[bytes] = ()) -> asyncio.Future[None]:
+        """Queue them; `told`: the records of those that forget. Counts and digests follow once they are durable."""
+        writes, records, light = stored(steps)
+        done = self._commits.submit(
+            writes, records=[*told, *records], light=light, settled=partial(self._settled, steps)
+        )
+        for step in steps:
+            self._queued[step.place] = step.after
+            if step.before.acceptor.accepted != step.after.acceptor.accepted:
+                self.changed.add(step.place[2:])
         return done
 
-
-def _ballot(raw: bytes) -> bytes:
-    if raw == NONE:
-        raise InvalidRequest("the zero ballot means 'nothing'; a round needs a real one")
-    return raw
-
-
-def _check_value(listing: bytes, state: bytes, data_length: int) -> None:
-    if len(listing) > LISTING_BYTES_MAX or len(listing) + len(state) + data_length > VALUE_BYTES_MAX:
-        raise InvalidRequest(
-            f"a register value has at most {VALUE_BYTES_MAX} bytes, {LISTING_BYTES_MAX} of them listing; "
-            f"this one has {len(listing)} + {len(state)} + {data_length}"
-        )
+    def _settled(self, steps: list[Step], error: ObjstoreError | None) -> None:
+        for step in steps:
+            if self._queued.get(step.place) is step.after:
+                del self._queued[step.place]
+            if error is None:
+                self._recent.keep(step.place, step.after)
+                self.totals.add(step)
 
 
 def _is_dead(held: Held, floor: bytes) -> bool:

@@ -54,8 +54,11 @@ RECORD_FILES_MIN = 32  # files of the record journal that a node has room for
 
 INCOMING = (msg.FragPut, msg.FragOpen, msg.FragCommit)
 CLIENT_CALLS = frozenset(
-    (msg.RegRead, msg.RegReads, msg.RegChanges, msg.RegPrepare, msg.RegAccept, msg.FragRead, msg.FragPut, msg.FragOpen)
-)
+    (
+        msg.RegRead, msg.RegReads, msg.RegChanges, msg.RegPrepare, msg.RegAccept, msg.RegAccepts,
+        msg.FragRead, msg.FragPut, msg.FragOpen,
+    )
+)  # fmt: skip
 """What operations of clients consist of, unless it is backfill."""
 
 _Quick: TypeAlias = Callable[[Any, Buffer], "tuple[Reply, Payload] | Later | None"]
@@ -252,6 +255,7 @@ class NodeService:
             msg.RegReads: partial(read_many, registers.read),
             msg.RegPrepare: registers.prepare,
             msg.RegAccept: registers.accept,
+            msg.RegAccepts: registers.accept_many,
             msg.RegReserve: registers.reserve,
             msg.RegPages: registers.vouch,
             msg.RegChanges: registers.tell_changes,

@@ -27,6 +27,11 @@ Owners = tuple[NodeId, ...]
 
 HANDOFFS_KEPT_MAX = 4096  # partitions; 32 MB with 1,000 nodes
 
+# The part of a name that tells its shard. Registers that are scanned or changed together share one: the parts of an
+# upload, and the upload.
+_SHARD_BY = {Space.UPLOAD: slice(-16, None), Space.PART: slice(16)}
+_WHOLE = slice(None)
+
 
 class MetaView(NamedTuple):
     """Under what tag an operation on a metadata partition runs, and of which sets it needs a majority each."""
@@ -59,8 +64,9 @@ class Topology:
         return xxhash.xxh3_64_intdigest(blob_id + segment.to_bytes(4, "big")) >> self._shift
 
     def partition_of_register(self, key: RegisterKey) -> int:
-        shard = xxhash.xxh3_64_intdigest(_shard_by(key)) % _shards(key.bucket)
-        return self._partition_of_shard(key.bucket, shard)
+        bucket, space, name = key
+        shard = xxhash.xxh3_64_intdigest(name[_SHARD_BY.get(space, _WHOLE)]) % _shards(bucket)
+        return self._partition_of_shard(bucket, shard)
 
     def partitions_of(self, bucket: BucketId) -> Mapping[int, int]:
         """Where a scan of the bucket must look, in ascending order; and how many of its shards are there. Of 16 shards
@@ -173,14 +179,3 @@ class _Placement:
 
 def _shards(bucket: BucketId) -> int:
     return SYSTEM_SHARDS if bucket == SYSTEM_BUCKET else BUCKET_SHARDS
-
-
-def _shard_by(key: RegisterKey) -> bytes:
-    """Registers that are scanned or changed together share a shard: the parts of an upload, and the upload."""
-    match key.space:
-        case Space.UPLOAD:
-            return key.name[-16:]
-        case Space.PART:
-            return key.name[:16]
-        case _:
-            return key.name

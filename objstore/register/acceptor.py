@@ -9,12 +9,12 @@ those where nothing is accepted: everything up to it may have happened there and
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import msgspec
 
 from objstore.model.clock import ZERO
 
 
-class AcceptorState(NamedTuple):
+class AcceptorState(msgspec.Struct, frozen=True, gc=False):
     """Ballots are packed, as everywhere below here: they compare as they are (`model.clock.Ballot`)."""
 
     promised: bytes  # rounds below this are refused
@@ -66,7 +66,7 @@ def may_forget(state: AcceptorState, ballot: bytes, floor: bytes) -> bool:
 
     The floor then stands for both of its ballots. A promise above it would be lost, and a lower ballot could be
     accepted behind the back of whoever prepared."""
-    return ballot == state.accepted and max(state) <= floor
+    return ballot == state.accepted and max(state.promised, state.accepted) <= floor
 
 
 def is_joint(tag: int) -> bool:

@@ -68,12 +68,13 @@ def apply(
     first_accept: ballot time of the first accept this operation ever sent, or None if it sent none.
     born: ballot time at which the oldest id was made that the operation names; None: it names none.
     """
-    assert born is None or born < ballot.time, "the id was made before the round began"
+    time = ballot.time
+    assert born is None or born < time, "the id was made before the round began"
     register = register_of(value.state)
     for record in register.ops:
         if record.op == op:
             return Decision(None, record.result)
-    if register.ops and register.ops[-1].ballot_time >= ballot.time:
+    if register.ops and register.ops[-1].ballot_time >= time:
         return Decision(None, above=register.ops[-1].ballot_time)
     if first_accept is not None and register.ops_floor >= first_accept:
         return Decision(None, unknown=True)
@@ -87,8 +88,8 @@ def apply(
         return Decision(None, error=refused.with_traceback(None))  # which leads to who keeps the decision: a cycle
     if outcome.body is None:
         return Decision(None, outcome.result)
-    ops, floor = _pruned(register, OpRecord(op, ballot.time, outcome.result))
-    assert outcome.ids_floor < ballot.time, "forgetting the register must cover it"
+    ops, floor = _pruned(register, OpRecord(op, time, outcome.result))
+    assert outcome.ids_floor < time, "forgetting the register must cover it"
     body = outcome.stamped(ballot.pack()) if outcome.stamped is not None else outcome.body
     state = encode(Register(body, ops, floor, max(ids_floor, outcome.ids_floor)))
     new = Value(outcome.listing, state, outcome.data or b"")

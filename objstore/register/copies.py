@@ -68,7 +68,7 @@ class Copies:
         slot, heard, left = slot_of(key), self._heard, {}
         for node, mark in copy.marks.items():
             board = boards.get(node)
-            if board is None or not (is_unchanged(board, slot, mark) or is_unchanged(board, slot, heard[node])):
+            if board is None or not is_unchanged(board, slot, max(mark, heard[node])):
                 left[node] = mark
         return left
 

@@ -156,14 +156,16 @@ class _Round:
         return [Send(node, request, value.data) for node in members(sets) if node not in without]
 
     def _accept_reply(self, node: NodeId, reply: Reply) -> list[Send]:
-        if not self._negative(node, reply):
-            assert isinstance(reply, RegAccepted), reply
-            self._tracker.success(node)
-            if self._marked:
-                self.marks[node] = reply.mark
-            if self._tracker.met:
-                self.outcome = self._done
-        return self._check()
+        if not isinstance(reply, RegAccepted):
+            negative = self._negative(node, reply)
+            assert negative, reply
+            return self._check()
+        self._tracker.success(node)
+        if self._marked:
+            self.marks[node] = reply.mark
+        if self._tracker.met:
+            self.outcome = self._done
+        return []
 
 
 def _absent(replies: Iterable[_Accepted]) -> Value:

@@ -53,6 +53,7 @@ from objstore.wire.registers import (
     RecPulled,
     RegAccept,
     RegAccepted,
+    RegAccepts,
     RegChanged,
     RegChanges,
     RegDigested,
@@ -79,6 +80,7 @@ from objstore.wire.registers import (
     RegStale,
     RegState,
     RegStates,
+    RegTaken,
 )
 
 __all__ = [
@@ -126,6 +128,7 @@ __all__ = [
     "RecPulled",
     "RegAccept",
     "RegAccepted",
+    "RegAccepts",
     "RegChanged",
     "RegChanges",
     "RegDigested",
@@ -150,6 +153,7 @@ __all__ = [
     "RegStale",
     "RegState",
     "RegStates",
+    "RegTaken",
     "Reply",
     "Request",
     "Share",

@@ -25,7 +25,7 @@ class RegRead(Message, frozen=True):
 class RegReads(Message, frozen=True):
     """Several at once, as far as they can be answered without waiting."""
 
-    reads: Annotated[list[RegRead], Meta(max_length=limits.READS_AT_ONCE_MAX)]
+    reads: Annotated[list[RegRead], Meta(max_length=limits.REGISTERS_AT_ONCE_MAX)]
 
 
 class RegPrepare(Message, frozen=True):
@@ -59,6 +59,13 @@ class RegAccept(Message, frozen=True):
     marked: bool = False
 
 
+class RegAccepts(Message, frozen=True):
+    """Several at once; the payload is their data in a row. If it fails for want of room, some alone may not."""
+
+    accepts: Annotated[list[RegAccept], Meta(max_length=limits.REGISTERS_AT_ONCE_MAX)]
+    data_lengths: list[Count]
+
+
 class RegState(Message, frozen=True):
     """Answer to RegRead and to a granted RegPrepare; the payload is Value.data if it was asked for.
     Never written, or forgotten: ZERO, empty, and the floor of the partition (INV-11).
@@ -83,6 +90,14 @@ class RegStates(Message, frozen=True):
 class RegAccepted(Message, frozen=True):
     """`mark`: if it was asked for, that of this change; 0: unknown, as it was made before."""
 
+    mark: Count = 0
+
+
+class RegTaken(Message, frozen=True):
+    """Answer to RegAccepts, in their order: whether it was accepted now; else it has to be asked alone. `mark`: one as
+    of which all that were are so."""
+
+    taken: list[bool]
     mark: Count = 0
 
 
@@ -324,6 +339,7 @@ RegisterRequest: TypeAlias = (
     | RegPrepare
     | RegReserve
     | RegAccept
+    | RegAccepts
     | RegChanges
     | RegScan
     | RegPages
@@ -342,6 +358,7 @@ RegisterReply: TypeAlias = (
     RegState
     | RegStates
     | RegAccepted
+    | RegTaken
     | RegRefused
     | RegStale
     | RegChanged

@@ -155,8 +155,8 @@ def journal_differs(machine: SimNode, cluster_id: str) -> list[str]:
         for key, place in places.items()
     }
     written = dict(written_on(machine))
-    held = {place: (one.acceptor.accepted, *one[1:]) for place, one in written.items()}
-    live = sum(value_length(len(place) - 2, *map(len, one[1:])) for place, one in written.items())
+    held = {place: (one.acceptor.accepted, one.listing, one.state, one.data) for place, one in written.items()}
+    live = sum(value_length(len(place) - 2, *map(len, one[1:])) for place, one in held.items())
     if machine.service._registers.live_bytes != live:
         counted = machine.service._registers.live_bytes
         return [f"{machine.name}: counts {counted} bytes of its journal as live, the rows say {live}"]

@@ -12,6 +12,7 @@ from random import Random
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import astuple
 
 from objstore.model.clock import ZERO, Ballot
 from objstore.model.records import ABSENT, Value, register_of
@@ -56,7 +57,9 @@ class Held(NamedTuple):
         return Look(ballots, self.fence, self.floor.pack(), self.reserved.pack())
 
     def brief(self) -> str:
-        promised, accepted = (f"{ballot.time:x}.{ballot.proposer}" for ballot in map(Ballot.unpack, self.state))
+        promised, accepted = (
+            f"{ballot.time:x}.{ballot.proposer}" for ballot in map(Ballot.unpack, astuple(self.state))
+        )
         body = body_of(self.value).hex() or "-"
         floor = f"{self.floor.time:x}.{self.floor.proposer}"
         reserved = f"{self.reserved.time:x}.{self.reserved.proposer}"

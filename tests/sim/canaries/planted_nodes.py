@@ -35,8 +35,8 @@ CANARIES = (
         REGISTERS,
         (
             Edit(
-                "(request.listing or payload) and held.acceptor.promised != state.accepted",
-                "request.listing or payload",
+                "(request.listing or data) and held.acceptor.promised != state.accepted",
+                "request.listing or data",
             ),
         ),
         "pytest tests/unit/node/test_registers.py",
@@ -56,6 +56,27 @@ CANARIES = (
         "INV-2: an accept is told before it is durable",
         limit=50,
         quick=True,
+    ),
+    Canary(
+        "accepts before the disk",
+        REGISTERS,
+        (
+            Edit(
+                'return Later(done, (RegTaken(taken, self.changed.mark), b""))',
+                'return RegTaken(taken, self.changed.mark), b""',
+            ),
+        ),
+        "pytest tests/unit/node/test_accepts.py",
+        "INV-2: accepts that came together are told before they are durable",
+        limit=1,
+    ),
+    Canary(
+        "one register twice in a message",
+        REGISTERS,
+        (Edit("steps.setdefault(step.place, step) is step", "steps.setdefault(step.place, step) is not None"),),
+        "pytest tests/unit/node/test_accepts.py",
+        "INV-2: the second of two values for one register is told as accepted, and not stored",
+        limit=1,
     ),
     Canary(
         "repeat before the disk",
@@ -203,7 +224,10 @@ CANARIES = (
     Canary(
         "digest not updated",
         "objstore.node.register_changes",
-        (Edit("self.digests[partition] ^= made.digest", "self.digests[partition] ^= made.digest if made.born else 0"),),
+        (
+            Edit("^= hash_of(key, old)", "^= hash_of(key, old) if new == NONE else 0"),
+            Edit("^= hash_of(key, new)", "^= hash_of(key, new) if old == NONE else 0"),
+        ),
         "ambush lag",
         "the digest by which replicas are compared follows new registers only, not new values of old ones",
         limit=20,

@@ -135,7 +135,12 @@ CANARIES = (
     Canary(
         "promise forgotten with a tombstone",
         ACCEPTOR,
-        (Edit("ballot == state.accepted and max(state) <= floor", "ballot == state.accepted <= floor"),),
+        (
+            Edit(
+                "ballot == state.accepted and max(state.promised, state.accepted) <= floor",
+                "ballot == state.accepted <= floor",
+            ),
+        ),
         "pytest tests/unit/register/test_forgetting.py",
         "INV-11: a tombstone is forgotten though the acceptor promised a ballot above the floor",
         limit=1,
@@ -314,7 +319,7 @@ CANARIES = (
     Canary(
         "results from the future",
         CHANGE,
-        (Edit("if register.ops and register.ops[-1].ballot_time >= ballot.time:", "if False:"),),
+        (Edit("if register.ops and register.ops[-1].ballot_time >= time:", "if False:"),),
         "pytest tests/unit/register/test_short_write.py",
         "INV-27: a ballot may be below the time of what the first value remembers",
     ),

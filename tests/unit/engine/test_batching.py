@@ -1,4 +1,5 @@
-"""Reads that begin together share their messages, and have a result only where a whole majority agrees."""
+"""Reads and accepts that begin together share their messages. A read has a result only where a whole majority agrees;
+of an accept its round hears what it would have heard of it alone."""
 
 from __future__ import annotations
 
@@ -6,20 +7,34 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
-from objstore.engine.batching import Agreed, ReadBatches
+from objstore.engine.batching import ACCEPTS_BYTES_MAX, AcceptBatches, Agreed, ReadBatches
 from objstore.engine.peers import Peers
 from objstore.model.clock import Ballot
-from objstore.model.errors import InvalidRequest, ObjstoreError
+from objstore.model.errors import InsufficientStorage, InvalidRequest, ObjstoreError, Unreachable
 from objstore.model.ids import NodeId
-from objstore.model.limits import READS_AT_ONCE_MAX, SCAN_BYTES_MAX
+from objstore.model.limits import REGISTERS_AT_ONCE_MAX, SCAN_BYTES_MAX
 from objstore.model.records import Value
 from objstore.node.register_pages import read_many
+from objstore.node.register_requests import accepts_in
 from objstore.register.acceptor import NONE
-from objstore.register.proposer import Target, forgotten
-from objstore.wire.messages import RegRead, RegReads, RegStale, RegState, Reply
+from objstore.register.proposer import Send, Target, forgotten
+from objstore.wire.messages import (
+    RegAccept,
+    RegAccepted,
+    RegAccepts,
+    RegRead,
+    RegReads,
+    RegRefused,
+    RegStale,
+    RegState,
+    RegTaken,
+    Reply,
+    Request,
+)
 from tests.sim.ambush.bodies import fetch, put
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -62,12 +77,12 @@ def agreed(key: bytes) -> Agreed:
 def test_each_read_gets_its_own_value_and_none_shares_a_message_that_has_left() -> None:
     async def main() -> None:
         acceptors = Acceptors()
-        keys = [b"k" * number for number in range(1, READS_AT_ONCE_MAX + 4)]
+        keys = [b"k" * number for number in range(1, REGISTERS_AT_ONCE_MAX + 4)]
         reads = [acceptors.read(key, (A, B) if len(key) % 3 else (B, A)) for key in keys]
         acceptors.read(b"given up").cancel()
         await asyncio.sleep(0)
         assert await asyncio.gather(*reads, acceptors.read(b"later")) == [*map(agreed, keys), agreed(b"later")]
-        assert sorted(acceptors.asked) == [1, 1, 4, 4, READS_AT_ONCE_MAX, READS_AT_ONCE_MAX]
+        assert sorted(acceptors.asked) == [1, 1, 4, 4, REGISTERS_AT_ONCE_MAX, REGISTERS_AT_ONCE_MAX]
 
     run(main, 1)
 
@@ -130,3 +145,99 @@ def test_a_node_that_hangs_holds_up_one_read_and_not_those_after_it(hanging: int
             assert slow <= 1
 
     run(main, 1)
+
+
+class Takers:
+    """As `Peers`. Each accepts all but b"refused", under the mark 7; or fails with `failure` what comes together."""
+
+    def __init__(self, failure: ObjstoreError | None = None) -> None:
+        self.failure = failure
+        self.messages: list[tuple[NodeId, list[bytes]]] = []
+        self.heard: dict[tuple[NodeId, bytes], Reply | ObjstoreError] = {}
+        self.batches = AcceptBatches(cast(Peers, self))
+
+    def send(self, node: NodeId, request: Request, payload: bytes, told: Callable[..., None]) -> None:
+        reply: Reply | ObjstoreError
+        if isinstance(request, RegAccepts):
+            came = list(accepts_in(request, payload))
+            reply = self.failure or RegTaken([one.key != b"refused" for one, _ in came], 7)
+        else:
+            assert isinstance(request, RegAccept)
+            came, reply = [(request, payload)], RegRefused(NEW) if request.key == b"refused" else RegAccepted(7)
+        assert all(data.rstrip(b"\0") == one.key for one, data in came)
+        self.messages.append((node, [one.key for one, _ in came]))
+        asyncio.get_running_loop().call_soon(told, node, reply, b"")
+
+    def accept(self, key: bytes, nodes: tuple[NodeId, ...] = (A, B), size: int = 0) -> None:
+        def told(node: NodeId, reply: Reply | ObjstoreError, payload: object) -> None:
+            assert (node, key) not in self.heard
+            self.heard[node, key] = reply
+
+        request = RegAccept(3, 4, key, OLD, b"l", b"s")
+        self.batches.send([Send(node, request, key.ljust(size, b"\0")) for node in nodes], told)
+
+
+@pytest.mark.parametrize("failure", [None, InvalidRequest("not known"), InsufficientStorage("full")])
+def test_a_round_hears_what_it_would_have_heard_alone(failure: ObjstoreError | None) -> None:
+    async def main() -> None:
+        takers = Takers(failure)
+        takers.accept(b"one", (A,))
+        takers.accept(b"refused", (A,))
+        takers.accept(b"three")
+        await asyncio.sleep(1)
+        assert takers.messages[:2] == [(A, [b"one", b"refused", b"three"]), (B, [b"three"])]
+        assert len(takers.messages) == (5 if failure else 3)
+        assert takers.heard.pop((A, b"refused")) == RegRefused(NEW)
+        assert takers.heard == dict.fromkeys([(A, b"one"), (A, b"three"), (B, b"three")], RegAccepted(7))
+
+    run(main, 1)
+
+
+def test_what_did_not_arrive_fails_for_each_and_is_not_sent_again() -> None:
+    async def main() -> None:
+        takers = Takers(Unreachable("away"))
+        takers.accept(b"one", (A,))
+        takers.accept(b"two", (A,))
+        await asyncio.sleep(1)
+        assert len(takers.messages) == 1 and list(takers.heard.values()) == [takers.failure] * 2
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "counts"),
+    [
+        ([0] * (REGISTERS_AT_ONCE_MAX + 2), [REGISTERS_AT_ONCE_MAX, 2]),
+        ([ACCEPTS_BYTES_MAX // 3] * 5, [2, 2, 1]),
+        ([0, 2 * ACCEPTS_BYTES_MAX, 0, 0], [1, 1, 2]),
+    ],
+)
+def test_a_message_of_accepts_is_bounded(sizes: list[int], counts: list[int]) -> None:
+    async def main() -> None:
+        takers = Takers()
+        for number, size in enumerate(sizes):
+            takers.accept(b"%d" % number, (A,), size)
+        await asyncio.sleep(1)
+        assert [len(keys) for _, keys in takers.messages] == counts and len(takers.heard) == len(sizes)
+
+    run(main, 1)
+
+
+def test_writes_of_one_moment_outlive_a_power_cut_of_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    came = Mock(wraps=accepts_in)
+    monkeypatch.setattr("objstore.node.registers.accepts_in", came)
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, repairer_count=1) as cluster:
+            one, two = cluster.engines[:2]
+            await one.create_bucket("b")
+            for again in range(2):  # the second time in one round, and so all in one turn
+                await asyncio.gather(*(put(one, "b", f"k{n}", b"%d" % (n + again)) for n in range(40)))
+            for machine in cluster.machines:
+                cluster.kill(machine, power=True)
+            for machine in cluster.machines:
+                await cluster.start_node(machine)
+            assert [await fetch(two, "b", f"k{n}") for n in range(40)] == [b"%d" % (n + 1) for n in range(40)]
+
+    run(main, 1)
+    assert came.called

@@ -59,7 +59,7 @@ def told_by_rows(rig: Rig) -> Told:
         if row.is_written:
             held = rows.load(rig.rows, row.place)
             partition = int.from_bytes(row.place[:2], "big")
-            found[partition, row.place[2:]] = held.acceptor.accepted, *held[1:]
+            found[partition, row.place[2:]] = held.acceptor.accepted, held.listing, held.state, held.data
     return found
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+from msgspec.structs import replace
+
 from objstore.model.ids import BucketId
 from objstore.model.records import RegisterKey, Space
 from objstore.node.recent import Recent
@@ -23,9 +25,9 @@ def key(number: int) -> bytes:
 
 def test_a_register_without_its_data_is_no_answer_to_who_wants_them() -> None:
     recent = Recent()
-    recent.keep(b"a", HELD._replace(data=b""), whole=False)
+    recent.keep(b"a", replace(HELD, data=b""), whole=False)
     assert recent.get(b"a", with_data=True) is None
-    assert recent.get(b"a", with_data=False) == HELD._replace(data=b"")
+    assert recent.get(b"a", with_data=False) == replace(HELD, data=b"")
     recent.keep(b"a", HELD)
     assert recent.get(b"a", with_data=True) == HELD
 
@@ -37,7 +39,7 @@ def test_the_oldest_go_when_there_are_too_many() -> None:
     kept = [number for number in range(100) if recent.get(b"%d" % number, with_data=True)]
     assert 0 < len(kept) < 20
     assert kept == list(range(100 - len(kept), 100))
-    recent.keep(b"large", HELD._replace(data=bytes(20_000)))
+    recent.keep(b"large", replace(HELD, data=bytes(20_000)))
     assert recent.get(b"large", with_data=False) is None
 
 

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from objstore.model.clock import Ballot
 from objstore.model.errors import Corrupt
@@ -63,7 +64,7 @@ def test_a_register_reads_back_as_it_was_written(length: int, state: bytes, data
     value = held(5, b"listing", state, data)
     put(kv, place, value)
     assert rows.load(kv, place) == value
-    assert rows.load(kv, place, with_data=False) == value._replace(data=b"")
+    assert rows.load(kv, place, with_data=False) == replace(value, data=b"")
     (row,) = rows.ordered(kv, b"", None)
     assert row.place == place and rows.complete(kv, row, with_data=True) == value
 
@@ -72,7 +73,7 @@ def test_a_promise_leaves_large_values_where_they_are() -> None:
     kv = SimKV(TABLES)
     value = held(5, state=b"s" * 100_000, data=b"d" * 1000)
     put(kv, b"p", value)
-    promised = value._replace(acceptor=AcceptorState(Ballot(9, 1), Ballot(5, 1)))
+    promised = replace(value, acceptor=AcceptorState(Ballot(9, 1), Ballot(5, 1)))
     writes = rows.writes_for(b"p", promised, value)
     assert [(table, len(raw or b"") < 200) for table, _, raw in writes] == [(REG, True)]
     kv.commit(writes)

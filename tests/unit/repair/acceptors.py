@@ -15,7 +15,7 @@ from objstore.engine.peers import ToldBy
 from objstore.engine.registers import Registers
 from objstore.model.clock import ZERO, Ballot
 from objstore.model.cluster import ClusterMap, ErasureCode, Layout, Node, View, decode_map, encode_map
-from objstore.model.errors import DeadlineExceeded, InsufficientStorage, Unreachable
+from objstore.model.errors import DeadlineExceeded, InsufficientStorage, InvalidRequest, Unreachable
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space, register_of
 from objstore.placement.topology import Topology
@@ -87,6 +87,8 @@ class Acceptors:
                 if request.tag < self.fences.get((node, request.partition), 0):
                     return m.RegStale(self.fences[node, request.partition]), b""
                 return self.current(node, request, payload)
+            case m.RegAccepts():
+                raise InvalidRequest("as a release without such messages: each comes again alone")
             case m.RegFence():
                 for p in request.partitions:
                     self.fences[node, p] = max(self.fences.get((node, p), 0), request.tag)

@@ -1,0 +1,114 @@
+"""Accepts that come in one message: each is decided as it would be alone, and all are durable together."""
+
+from __future__ import annotations
+
+import errno
+from random import Random
+
+import pytest
+
+from objstore.model import limits
+from objstore.model.errors import InsufficientStorage, InvalidRequest
+from objstore.node.service import NodeService
+from objstore.wire.messages import (
+    RegAccept,
+    RegAccepts,
+    RegChanged,
+    RegChanges,
+    RegDigests,
+    RegFence,
+    RegPrepare,
+    RegRead,
+    RegTaken,
+)
+from tests.unit.node.rig import Rig, ask, ballot, fetch, with_node
+from tests.unit.node.test_registers import EMPTY, P, accept, accepting, key
+
+
+async def together(node: NodeService, *accepts: RegAccept) -> RegTaken:
+    """The data of each are its key and its state."""
+    datas = [one.key + one.state for one in accepts]
+    reply = await ask(node, RegAccepts(list(accepts), list(map(len, datas))), b"".join(datas))
+    assert isinstance(reply, RegTaken)
+    return reply
+
+
+def test_they_leave_what_they_would_alone_also_after_a_power_cut() -> None:
+    accepts = [accepting(b"k" * length, length, partition=length % 3) for length in (1, 2, 3, 4, 1000)]
+    found, rig = [], Rig()
+
+    async def look(rig: Rig, node: NodeService) -> None:
+        for one in accepts:
+            assert await fetch(node, RegRead(one.partition, 0, one.key)) == one.key + one.state
+        found.append(await ask(node, RegDigests([0, 1, 2])))
+
+    async def alone(rig: Rig, node: NodeService) -> None:
+        for one in accepts:
+            await ask(node, one, one.key + one.state)
+        await look(rig, node)
+
+    async def at_once(rig: Rig, node: NodeService) -> None:
+        assert all((await together(node, *accepts)).taken)
+        await look(rig, node)
+        rig.crash(Random(1))
+        await look(rig, await rig.open())
+
+    with_node(alone)
+    with_node(at_once, rig)
+    assert found == [found[0]] * 3
+
+
+def test_only_what_is_accepted_now_is_taken() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        await ask(node, RegPrepare(P, 0, key(b"promised"), ballot(9)))
+        await ask(node, RegFence([P + 1], 2))
+        await accept(node, b"repeat", 1)
+        others = accepting(b"promised", 1), accepting(b"stale", 1, partition=P + 1), accepting(b"repeat", 1)
+        assert await together(node, *others) == RegTaken([False] * 3)
+        reply = await together(node, accepting(b"twice", 1), *others, accepting(b"twice", 2), accepting(b"new", 1))
+        assert reply.taken == [True, False, False, False, False, True]
+        assert await ask(node, RegRead(P, 0, key(b"promised"))) == EMPTY
+        assert await fetch(node, RegRead(P, 0, key(b"twice"))) == key(b"twice") + b"state1"
+
+    with_node(check)
+
+
+def test_their_mark_is_behind_all_of_them_and_before_whatever_follows() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        reply = await together(node, accepting(b"a", 1), accepting(b"b", 1))
+        await accept(node, b"a", 2)
+        assert await ask(node, RegChanges(reply.mark)) == RegChanged([key(b"a")])
+
+    with_node(check)
+
+
+@pytest.mark.parametrize("where", ["index", "disk"])
+def test_none_is_told_or_kept_that_found_no_room(where: str) -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        if where == "index":
+            rig.sim_kv.fail_commit = OSError(errno.ENOSPC, "full")
+        else:
+            rig.sim_disk.used = rig.sim_disk.capacity - limits.MIB // 2 + 1
+        with pytest.raises(InsufficientStorage):
+            await together(node, accepting(b"a", 1), accepting(b"b", 1))
+        assert await ask(node, RegRead(P, 0, key(b"a"))) == EMPTY
+
+    with_node(check)
+
+
+@pytest.mark.parametrize(
+    ("second", "lengths"),
+    [
+        (accepting(b"b", 1), [2]),
+        (accepting(b"b", 1), [1, 2]),
+        (accepting(b"b", 1, partition=60_000), [1, 1]),
+        (accepting(b"b", 1, listing=bytes(5000)), [1, 1]),
+    ],
+)
+def test_of_a_message_that_is_wrong_nothing_is_done(second: RegAccept, lengths: list[int]) -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        with pytest.raises(InvalidRequest):
+            await ask(node, RegAccepts([accepting(b"a", 2), second], lengths), b"ab")
+        await accept(node, b"a", 1)
+
+    with_node(check)
