@@ -3,7 +3,8 @@
 request id -> bound on requests in flight -> authentication -> route -> authorisation -> handler -> response, log.
 Whatever goes wrong becomes an S3 error document; once the headers of a response have left, it becomes a broken
 connection instead, so that no client ever takes a short body for a whole one.
-A plain read may be answered before it gets there (`at_once`), or enter it authenticated, its object looked up.
+A plain request (`at_once`) enters it authenticated: a read with its object looked up, unless it is answered before; a
+write that has come whole without ever being parsed (`write`).
 Health and metrics are beside it (`gateway.pages`).
 """
 
@@ -22,10 +23,10 @@ from gateway import access_log, pages
 from gateway.handlers import HANDLERS, cors
 from gateway.handlers.access import Access
 from gateway.handlers.call import Call, Trace
-from gateway.handlers.callers import authenticate
-from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empty, failure, resource, stamp
+from gateway.handlers.callers import Client, authenticate
+from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empty, failure, shown_path, stamp
 from gateway.handlers.sts import answer as answer_sts
-from gateway.plain import PlainReads, Reading
+from gateway.plain import PlainRequests, Reading
 from gateway.port import Engine
 from gateway.proxies import Proxies
 from gateway.ready import Answer, Looking, ReadyAnswers
@@ -44,17 +45,21 @@ from objstore.model.errors import NoSuchKey
 from objstore.model.traffic import Traffic
 
 STRANGERS_PERCENT = 75  # of the requests in flight, at most, are of clients that have not signed
-PLAIN_BYTES_MAX = 4096  # a longer request is left to the parser
+PLAIN_BYTES_MAX = 4096  # a longer head is left to the parser,
+BODY_BYTES_MAX = 64 * 1024  # ... and a longer body
 CLIENT_GONE = "ClientGone"  # in the log only
 _KNOWN = nullcontext()
 
+_Source = web.BaseRequest | bytes  # see `Call`
+
 
 class Begun(msgspec.Struct, frozen=True):
-    """A plain read that has no answer yet."""
+    """A plain request that has no answer yet."""
 
     asked: Reading
     began: float  # monotonic seconds
     looking: Looking | None = None  # one that waits is in flight until `looked` or `handle` answer it, or `let_go`
+    body: bytes | None = None  # of a write that has come whole: it is in flight, and has to be given to `write`
 
 
 class Gateway:
@@ -66,7 +71,7 @@ class Gateway:
         self.draining = False
         self.traffic = Traffic()
         self._signing_keys = SigningKeys()
-        self._plain = PlainReads(settings, self._signing_keys)
+        self._plain = PlainRequests(settings, self._signing_keys)
         self._ready = ReadyAnswers(engine, settings)
         self._proxies = Proxies(settings.proxies)
         self._request_numbers = count(int.from_bytes(settings.random.bytes(8)))
@@ -83,10 +88,17 @@ class Gateway:
         if self._busy:
             await self._idle.wait()
 
-    def new_trace(self, source: str) -> Trace:
-        """Of a client at this address."""
-        request_id = self._new_id()
-        return Trace(request_id, begin_request(request_id, source), self.settings.clock.monotonic(), self._is_draining)
+    def _trace_of(self, request: web.BaseRequest) -> Trace:
+        client, headers = Client(request.remote or "", request.secure), request.headers
+        if self.settings.proxies:
+            protocols = headers.getall("X-Forwarded-Proto", (None,))
+            client = self._proxies.client_of(client, ",".join(headers.getall("X-Forwarded-For", ())), protocols[-1])
+        return self.new_trace(client, request.method, request.raw_path.partition("?")[0])
+
+    def new_trace(self, client: Client, method: str, path: str) -> Trace:
+        request_id, now = self._new_id(), self.settings.clock.monotonic()
+        mark = begin_request(request_id, client.remote)
+        return Trace(request_id, client, method, shown_path(path), mark, now, self._is_draining)
 
     def _new_id(self) -> str:
         """Ids go on from a random number: unique among all gateways, and no secret."""
@@ -97,7 +109,9 @@ class Gateway:
 
     def at_once(self, connection: web.RequestHandler, request: bytes, remote: str) -> bytes | Begun | None:
         """The whole response, counted and logged. Else this request has to be handled, unless `looked` answers it."""
-        if len(request) > PLAIN_BYTES_MAX or not request.startswith((b"GET ", b"HEAD ")):
+        if not request.startswith((b"GET ", b"HEAD ")):
+            return self._begin_write(connection, request)
+        if len(request) > PLAIN_BYTES_MAX:
             return None
         clock = self.settings.clock
         began, now_ms = clock.monotonic(), clock.wall_ms()
@@ -107,14 +121,28 @@ class Gateway:
         asked = self._plain.read(request, now_ms / 1000)
         if asked is None:
             return None
-        may_wait = asked.caller.principal is not None and len(self._busy) < self.settings.requests_max
-        made = None if self.draining else self._ready.make(request, asked, now_ms, may_wait=may_wait)
+        made = None if self.draining else self._ready.make(request, asked, now_ms, may_wait=self._may_wait(asked))
         if isinstance(made, Answer):
             return self._render(made, remote, began, now_ms)
         if made is not None and not made.task.done():
-            self._busy.add(connection)
-            self.traffic.in_flight = len(self._busy)
+            self._take_on(connection)
         return Begun(asked, began, made)
+
+    def _begin_write(self, connection: web.RequestHandler, request: bytes) -> Begun | None:
+        clock = self.settings.clock
+        began, end = clock.monotonic(), request.find(b"\r\n\r\n", 0, PLAIN_BYTES_MAX) + 4
+        asked = self._plain.read(request[:end], clock.wall_ms() / 1000)
+        if asked is None:
+            return None
+        is_whole = len(request) - end == int(asked.headers.get("content-length", 0)) <= BODY_BYTES_MAX
+        if not (is_whole and self._may_wait(asked)):
+            return Begun(asked, began)
+        self._take_on(connection)
+        return Begun(asked, began, body=request[end:])
+
+    def _may_wait(self, asked: Reading) -> bool:
+        """Whether it gets a place at once. Those of strangers are counted where they are handled."""
+        return asked.caller.principal is not None and len(self._busy) < self.settings.requests_max
 
     def looked(self, connection: web.RequestHandler, begun: Begun, remote: str) -> bytes | None:
         """As `at_once`, when its task is done."""
@@ -127,6 +155,10 @@ class Gateway:
             return None
         self.let_go(connection)
         return self._render(answer, remote, begun.began, self.settings.clock.wall_ms())
+
+    def _take_on(self, connection: web.RequestHandler) -> None:
+        self._busy.add(connection)
+        self.traffic.in_flight = len(self._busy)
 
     def let_go(self, connection: web.RequestHandler) -> None:
         """Its request is in flight no more."""
@@ -148,38 +180,56 @@ class Gateway:
 
     async def handle(self, request: web.BaseRequest, begun: Begun | None = None) -> web.StreamResponse:
         """`begun`: what `at_once` has made of this request. Never raises, except cancellation."""
-        request = self._proxies.client_of(request)
-        connection = request.protocol
-        trace = self.new_trace(request.remote or "")
-        if begun is not None:
-            trace.started = begun.began
-        self._busy.add(connection)
-        self.traffic.in_flight = len(self._busy)
+        return await self._pass(request.protocol, request, self._trace_of(request), begun)
+
+    async def write(self, connection: web.RequestHandler, peer: Client, begun: Begun) -> Whole:
+        """As `handle`, of one with its `body`."""
+        asked = begun.asked
+        assert begun.body is not None
+        forwarded = asked.headers.get("x-forwarded-for", ""), asked.headers.get("x-forwarded-proto")
+        trace = self.new_trace(self._proxies.client_of(peer, *forwarded), asked.method, asked.target.path)
+        response = await self._pass(connection, begun.body, trace, begun)
+        assert isinstance(response, Whole), "only bodies of objects, and answers that take long, are streamed"
+        return response
+
+    async def _pass(
+        self, connection: web.RequestHandler, source: _Source, trace: Trace, begun: Begun | None
+    ) -> web.StreamResponse:
+        clock = self.settings.clock
+        self._take_on(connection)
         try:
             try:
-                response = await self._serve(request, trace, begun)
+                if begun is None:
+                    assert not isinstance(source, bytes)
+                    response = await self._serve(source, trace)
+                else:
+                    trace.started = begun.began
+                    self._need_place()
+                    response = await self._answer(source, trace, begun.asked, clock.wall_ms(), begun.looking)
             except Exception as error:  # noqa: BLE001  the root of the request: everything unforeseen is logged there
-                response = self._failed(request, trace, error)
-            clock = self.settings.clock
+                response = self._failed(connection, trace, error)
             ended, now_ms = clock.monotonic(), clock.wall_ms()
             if trace.stream is None:
                 trace.first_byte = ended
                 stamp(response, trace)
                 response.headers["Date"] = http_date(now_ms)
-                close_if_unread(request, trace, response)
+                if not isinstance(source, bytes):
+                    close_if_unread(source, trace, response)
                 if self.draining:  # where the headers have left, they may have promised that the connection stays
                     response.force_close()
-            self._note(request, response, trace, ended, now_ms)
+            self._note(response, trace, ended, now_ms)
             return response
         finally:
             trace.mark.request_id = ""
             self.let_go(connection)
 
-    async def _serve(self, request: web.BaseRequest, trace: Trace, begun: Begun | None) -> web.StreamResponse:
+    def _need_place(self) -> None:
+        if len(self._busy) > self.settings.requests_max:
+            raise S3Error("SlowDown")
+
+    async def _serve(self, request: web.BaseRequest, trace: Trace) -> web.StreamResponse:
         settings, method = self.settings, request.method
         now_ms = settings.clock.wall_ms()
-        if begun is not None and len(self._busy) <= settings.requests_max:
-            return await self._answer(request, trace, begun.asked, now_ms, begun.looking)
         headers = collect_headers(request.raw_headers)
         if "expect" in headers:
             trace.awaits_continue = request.version >= (1, 1) and request.headers["Expect"].lower() == "100-continue"
@@ -187,8 +237,7 @@ class Gateway:
         if target.bucket == pages.NAME:
             trace.operation = pages.NAME
             return await pages.answer(method, target.key or "", headers, self.engine, settings, stopping=self.draining)
-        if len(self._busy) > settings.requests_max:
-            raise S3Error("SlowDown")
+        self._need_place()
         if target.bucket is None and sts.is_for_sts(method, target, headers):
             with self._stranger():
                 return await answer_sts(request, trace, target, headers, settings, self._signing_keys)
@@ -225,42 +274,40 @@ class Gateway:
             self._strangers -= 1
 
     async def _answer(
-        self, request: web.BaseRequest, trace: Trace, asked: Reading, now_ms: int, looking: Looking | None = None
+        self, source: _Source, trace: Trace, asked: Reading, now_ms: int, looking: Looking | None = None
     ) -> web.StreamResponse:
         target, headers, auth, operation = asked.target, asked.headers, asked.auth, asked.operation
         with self._stranger() if asked.caller.principal is None else _KNOWN:
             trace.mark.principal = auth.access_key
             trace.operation = operation.value
             check_expected_owner(headers)
-            access = Access(self.engine, request, target, headers, auth, asked.caller, now_ms)
+            access = Access(self.engine, trace.client, target, headers, auth, asked.caller, now_ms)
             if looking is None:
                 await access.check_operation(operation)
             else:
                 access.was_checked(looking.bucket, looking.result)
-            call = Call(self.engine, self.settings, request, trace, target, headers, auth, operation, access)
+            call = Call(self.engine, self.settings, source, trace, target, headers, auth, operation, access)
             try:
                 return await HANDLERS[operation](call)
             except NoSuchKey:
                 await access.may_know(operation)
                 raise
 
-    def _failed(self, request: web.BaseRequest, trace: Trace, error: Exception) -> web.StreamResponse:
+    def _failed(self, connection: web.RequestHandler, trace: Trace, error: Exception) -> web.StreamResponse:
         """An error document, or a broken connection when a response is already on its way."""
-        transport = request.transport
+        transport = connection.transport
         if isinstance(error, ConnectionError) and (transport is None or transport.is_closing()):
             trace.error = CLIENT_GONE
             return trace.stream or empty(400)  # nobody will see it
         if trace.stream is None:
-            return failure(request, trace, as_s3_error(error, trace))
+            return failure(trace, as_s3_error(error, trace))
         trace.error = CLIENT_GONE if isinstance(error, TimeoutError) else as_s3_error(error, trace).code
         if transport is not None:
             transport.abort()
         trace.stream.force_close()
         return trace.stream
 
-    def _note(
-        self, request: web.BaseRequest, response: web.StreamResponse, trace: Trace, ended: float, now_ms: int
-    ) -> None:
+    def _note(self, response: web.StreamResponse, trace: Trace, ended: float, now_ms: int) -> None:
         """Metrics and the access log. Checks of health come every second: only at level debug."""
         level = logging.INFO
         bytes_out = response.length if isinstance(response, Whole) else response.content_length or 0
@@ -277,7 +324,7 @@ class Gateway:
                 trace.operation, status, ended - began, trace.first_byte - began, trace.bytes_in, bytes_out
             )
         access_log.write(
-            level, now_ms, trace.request_id, request.remote, trace.mark.principal, request.method, resource(request),
+            level, now_ms, trace.request_id, trace.client.remote, trace.mark.principal, trace.method, trace.path,
             trace.operation, response.status, seconds=ended - trace.started, bytes_out=bytes_out,
             bytes_in=trace.bytes_in, error=trace.error,
         )  # fmt: skip

@@ -1,11 +1,11 @@
-"""Plain reads: a GET or HEAD of an object, understood and authenticated from its bytes, without parser or task.
+"""Plain requests: a GET, HEAD, PUT or DELETE of an object, understood and authenticated from its bytes, without parser.
 
-Plain is one whole request of HTTP/1.1 in visible ASCII, with no header twice and none that bears on body or connection:
-what every parser reads alike. It is not signed, or with a permanent key. Nothing is refused here: whatever is not
-plain, or not in order, takes the way of all requests (`gateway.app`), by the same functions.
+Plain is a whole head of HTTP/1.1 in visible ASCII, with no header twice and none that bears on body or connection, but
+for the length of a PUT: what every parser reads alike. It is not signed, or with a permanent key. Nothing is refused
+here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`), by the same functions.
 
-Requests that one client has signed in one second differ in path, signature and id of the call. All else, their *form*,
-is read once.
+Requests that one client has signed in one second often differ only in path, signature and id of the call. All else,
+their *form*, is read once.
 """
 
 from __future__ import annotations
@@ -42,14 +42,15 @@ from gateway.settings import GatewaySettings
 FORMS_MAX: Final = 1024  # some 3 KB each, 25 at most
 CALL_ID: Final = "amz-sdk-invocation-id"  # SDKs number their calls, and some sign the number
 
-_PARTS: Final = re.compile(r"(GET|HEAD) (/[!$->@-~]*)")  # no space, '"', '#' or '?' in the path
+_PARTS: Final = re.compile(r"(GET|HEAD|PUT|DELETE) (/[!$->@-~]*)")  # no space, '"', '#' or '?' in the path
 _REST: Final = re.compile(r"(\?[!$-~]*)? HTTP/1\.1((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
 _CALL_ID: Final = re.compile(r"\r\n[Aa]mz-[Ss]dk-[Ii]nvocation-[Ii]d: ([0-9A-Za-z-]+)(?=\r)")
 _GAP: Final = "-"  # in its place
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
 _SIGNATURE_CHARS: Final = 64
-_OPERATIONS: Final = (Operation.GET_OBJECT, Operation.HEAD_OBJECT)
+_OPERATIONS: Final = (Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.PUT_OBJECT, Operation.DELETE_OBJECT)
+_LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
 _NOT_PLAIN: Final = frozenset(
     ("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1", "expect", ORIGIN, TOKEN)
 )
@@ -74,7 +75,7 @@ class _Form(msgspec.Struct, frozen=True):
     claim: Claim | None  # None: not signed
 
 
-class PlainReads:
+class PlainRequests:
     """Of one process."""
 
     def __init__(self, settings: GatewaySettings, keys: SigningKeys) -> None:
@@ -82,9 +83,9 @@ class PlainReads:
         self._keys = keys
         self._forms: dict[tuple[str, ...], _Form] = {}
 
-    def read(self, request: bytes, now: float) -> Reading | None:
-        """`request`: all that has come since the last one ended, and short. `now`: Unix seconds."""
-        text = request.decode("latin-1")
+    def read(self, head: bytes, now: float) -> Reading | None:
+        """`head`: begins where the last request ended, and is short. `now`: Unix seconds."""
+        text = head.decode("latin-1")
         parts = _PARTS.match(text)
         if parts is None:
             return None
@@ -130,7 +131,7 @@ class PlainReads:
 def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     """`rest`: all behind the path. `signature`: what was taken for that. S3Error."""
     found = _REST.fullmatch(rest)
-    headers = _headers(found[2]) if found is not None else None
+    headers = _headers(method, found[2]) if found is not None else None
     if found is None or headers is None:
         return None
     target = parse_target("/" + (found[1] or ""), "", None)
@@ -147,10 +148,11 @@ def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     return _Form(query, headers, all_headers, operation, claim) if operation in _OPERATIONS else None
 
 
-def _headers(block: str) -> dict[str, str] | None:
+def _headers(method: str, block: str) -> dict[str, str] | None:
     lines = [line.partition(": ") for line in block[2:].split("\r\n")]
     headers = {name.lower(): value.rstrip() for name, _, value in lines}
     if len(headers) < len(lines) or "host" not in headers or not _NOT_PLAIN.isdisjoint(headers):
         return None
     stays = headers.get("connection", "keep-alive").lower() == "keep-alive"
-    return headers if stays and headers.get("content-length", "0") == "0" else None
+    length = headers.get("content-length", "0")
+    return headers if stays and (length == "0" or (method == "PUT" and _LENGTH.fullmatch(length))) else None

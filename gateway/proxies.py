@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
-from aiohttp import web
+from gateway.handlers.callers import Client
 
 
 class Proxies:
@@ -21,13 +21,14 @@ class Proxies:
         self._networks = [ip_network(network) for network in networks]
         self.is_proxy = lru_cache(maxsize=1024)(self._is_ours)
 
-    def client_of(self, request: web.BaseRequest) -> web.BaseRequest:
-        """The request as its client has sent it: `remote` and `secure`."""
-        if not self._networks or not self.is_proxy(remote := request.remote or ""):
-            return request
-        remote = self.behind(remote, ",".join(request.headers.getall("X-Forwarded-For", ())))
-        scheme = request.headers.getall("X-Forwarded-Proto", (request.scheme,))[-1].rpartition(",")[2].strip().lower()
-        return request.clone(remote=remote, scheme="https" if scheme == "https" else "http")
+    def client_of(self, peer: Client, forwarded_for: str, forwarded_proto: str | None) -> Client:
+        """Of a request that came from `peer` with these headers; the values of one that came twice joined by commas."""
+        if not self._networks or not self.is_proxy(peer.remote):
+            return peer
+        secure = (
+            peer.secure if forwarded_proto is None else forwarded_proto.rpartition(",")[2].strip().lower() == "https"
+        )
+        return Client(self.behind(peer.remote, forwarded_for), secure)
 
     def behind(self, remote: str, forwarded_for: str) -> str:
         """The client of a request that came from `remote` with this X-Forwarded-For."""

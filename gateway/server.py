@@ -1,7 +1,8 @@
 """The gateway's HTTP server: listening, connections and their end, on aiohttp's low-level `web.Server`.
 
-Where a request begins, its connection may go to another process (`gateway.sharing`), or it may have a ready answer
-(`gateway.plain`, `gateway.ready`). All others are parsed and go to `gateway.app`.
+Where a request begins, its connection may go to another process (`gateway.sharing`), or it may be plain
+(`gateway.plain`): then it is held back from the parser while its answer is made. Whatever else happens on the
+connection meanwhile has it parsed after all, and its handler takes over what was begun. All others go to `gateway.app`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
 from gateway.app import Begun, Gateway
-from gateway.handlers.responses import failure, stamp
+from gateway.handlers.callers import Client
+from gateway.handlers.responses import Whole, failure, stamp
 from gateway.intake import Lender
 from gateway.port import Engine
 from gateway.s3.answers import http_date
@@ -71,7 +73,7 @@ class _Connection(Lender):
 
     `begin`: the first bytes of a request that another process has read."""
 
-    __slots__ = ("_answered", "_begin", "_begun", "_gateway", "_has_begun", "_held", "_outbox", "_remote")
+    __slots__ = ("_answered", "_begin", "_begun", "_gateway", "_has_begun", "_held", "_outbox", "_peer", "_writing")
 
     def __init__(self, manager: _Server, begin: bytes, **options: Any) -> None:
         super().__init__(manager, **options)
@@ -83,8 +85,9 @@ class _Connection(Lender):
         self._has_begun = False  # to wait for requests
         self._answered = 0  # of the requests that were parsed; not one after which the connection ends
         self._begun: Begun | None = None  # the next request to be handled
-        self._held = b""  # that one, while it is kept from the parser: it may have a ready answer soon
-        self._remote = ""
+        self._held = b""  # that one, while it is kept from the parser: it may be answered without
+        self._writing: asyncio.Task[Whole] | None = None  # the last one that was begun with its body
+        self._peer = Client("", secure=False)
 
     async def start(self) -> None:
         self._has_begun = True
@@ -95,8 +98,9 @@ class _Connection(Lender):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self._remote = (transport.get_extra_info("peername") or ("",))[0]
-        if self._remote in _LOOPBACK:
+        remote = (transport.get_extra_info("peername") or ("",))[0]
+        self._peer = Client(remote, secure=transport.get_extra_info("sslcontext") is not None)
+        if remote in _LOOPBACK:
             _send_unpaced(transport)
         if self._begin:
             self._left = left_of_request(self._begin)
@@ -121,7 +125,7 @@ class _Connection(Lender):
         if self._answered != self._request_count or self._paused or self._close:
             return False
         try:
-            outcome = self._gateway.at_once(self, request, self._remote)
+            outcome = self._gateway.at_once(self, request, self._peer.remote)
         except Exception:  # noqa: BLE001  else the client would wait for ever
             _log.exception(_BUG)
             return False
@@ -129,11 +133,25 @@ class _Connection(Lender):
             self._send(transport, outcome)
             return True
         self._begun = outcome
-        if outcome is None or outcome.looking is None or outcome.looking.task.done():
+        if outcome is None:
+            return False
+        if outcome.body is not None:
+            self._writing = self._loop.create_task(self._write(outcome))
+        elif outcome.looking is not None and not outcome.looking.task.done():
+            outcome.looking.task.add_done_callback(partial(self._looked, outcome))
+        else:
             return False
         self._held = request
-        outcome.looking.task.add_done_callback(partial(self._looked, outcome))
         return True
+
+    async def _write(self, begun: Begun) -> Whole:
+        """To its end, and into the log, also when the client has gone."""
+        response = await self._gateway.write(self, self._peer, begun)
+        if self._held and self.transport is not None:
+            self._release(self.transport, response.render())
+            if response.keep_alive is False and self._begun is None:
+                self.force_close()
+        return response
 
     def _looked(self, begun: Begun, task: asyncio.Future[Any]) -> None:
         if not task.cancelled():
@@ -141,15 +159,19 @@ class _Connection(Lender):
         if self._begun is not begun or not self._held or self.transport is None:
             return
         try:
-            response = self._gateway.looked(self, begun, self._remote)
+            response = self._gateway.looked(self, begun, self._peer.remote)
         except Exception:  # noqa: BLE001  else the client would wait for ever
             _log.exception(_BUG)
             response = None
+        self._release(self.transport, response)
+
+    def _release(self, transport: asyncio.Transport, response: bytes | None) -> None:
+        """The request that is held. None: it has to be parsed."""
         if response is None:
             self._catch_up()
         else:
             self._begun, self._held = None, b""
-            self._send(self.transport, response)
+            self._send(transport, response)
 
     def _send(self, transport: asyncio.Transport, response: bytes) -> None:
         self._outbox.put(transport, response)
@@ -168,19 +190,29 @@ class _Connection(Lender):
         self._catch_up()
         super()._process_keepalive()
 
+    async def shutdown(self, timeout: float | None = 15.0) -> None:
+        self._catch_up()
+        await super().shutdown(timeout)
+
     def force_close(self) -> None:
         self._catch_up()
         super().force_close()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        begun, self._begun, self._held = self._begun, None, b""
+        """A write stays begun: if it was parsed already, its handler is still to come, and must not do it again."""
+        begun, self._held = self._begun, b""
         if begun is not None and begun.looking is not None:
+            self._begun = None
             begun.looking.task.cancel()
             self._gateway.let_go(self)
         super().connection_lost(exc)
 
     def handle(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
         begun, self._begun = self._begun, None
+        if begun is not None and begun.body is not None:
+            writing, self._writing = self._writing, None  # its response will hold this connection
+            assert writing is not None
+            return writing
         return self._gateway.handle(request, begun)
 
     async def finish_response(
@@ -231,8 +263,8 @@ class _Connection(Lender):
         else:
             self.log_exception("unexpected error of a connection", exc_info=exc)
             error = S3Error("InternalError")
-        trace = self._gateway.new_trace(request.remote or "")
-        response = failure(request, trace, error)
+        trace = self._gateway.new_trace(self._peer, request.method, request.raw_path.partition("?")[0])
+        response = failure(trace, error)
         stamp(response, trace)
         response.headers["Date"] = http_date(self._gateway.settings.clock.wall_ms())
         response.force_close()

@@ -13,9 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 
-from aiohttp import web
-
-from gateway.handlers.callers import Caller
+from gateway.handlers.callers import Caller, Client
 from gateway.port import Engine
 from gateway.s3 import acls, policies
 from gateway.s3.actions import Need, needs
@@ -47,7 +45,7 @@ class Access:
     def __init__(
         self,
         engine: Engine,
-        request: web.BaseRequest,
+        client: Client,
         target: Target,
         headers: Mapping[str, str],
         auth: Auth,
@@ -55,7 +53,7 @@ class Access:
         now_ms: int,
     ) -> None:
         self._engine = engine
-        self._request = request
+        self._client = client
         self._target = target
         self._headers = headers
         self._auth = auth
@@ -168,8 +166,8 @@ class Access:
                 self._headers,
                 self._auth,
                 self.caller.principal,
-                remote=self._request.remote or "",
-                secure=self._request.secure,
+                remote=self._client.remote,
+                secure=self._client.secure,
                 now_ms=self._now_ms,
                 session=self.caller.session,
             )

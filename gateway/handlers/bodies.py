@@ -29,9 +29,16 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 def upload(call: Call, payload: Payload) -> AsyncIterator[Buffer]:
     """The bytes of one object or part. `payload.finish` then vouches for them, or raises."""
+    if isinstance(call.source, bytes):
+        return _decoded(_at_hand(call.source, call.trace), payload)
     if (call.request.content_length or 0) < INTAKE_BYTES_MIN:
         return _decoded(received(call), payload)
     return _LargeUpload(call, payload)
+
+
+async def _at_hand(body: bytes, trace: Trace) -> AsyncIterator[Buffer]:
+    trace.bytes_in = len(body)
+    yield body
 
 
 async def _decoded(buffers: AsyncIterator[Buffer], payload: Payload) -> AsyncIterator[Buffer]:

@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 
 from gateway.handlers.access import Access
+from gateway.handlers.callers import Client
 from gateway.port import Engine
 from gateway.s3.operations import Operation
 from gateway.s3.sigv4 import Auth
@@ -20,6 +21,9 @@ class Trace(msgspec.Struct):
     """What error handling and the access log need; filled in as the request proceeds."""
 
     request_id: str  # 16 hex digits, upper case
+    client: Client
+    method: str
+    path: str  # see `responses.shown_path`
     mark: Mark  # for what works for this request; its principal is who has signed it
     started: float  # monotonic seconds
     is_last: Callable[[], bool]  # asked when headers leave: whether this connection is to take no other request
@@ -37,13 +41,18 @@ class Call(msgspec.Struct):
 
     engine: Engine
     settings: GatewaySettings
-    request: web.BaseRequest
+    source: web.BaseRequest | bytes  # as it was parsed; of a plain PUT or DELETE that came whole, its body
     trace: Trace
     target: Target
     headers: Mapping[str, str]  # lower-case names
     auth: Auth
     operation: Operation
     access: Access
+
+    @property
+    def request(self) -> web.BaseRequest:
+        assert not isinstance(self.source, bytes), "PutObject and DeleteObject need only `bodies.upload`"
+        return self.source
 
     @property
     def bucket(self) -> str:

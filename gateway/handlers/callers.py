@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
+import msgspec
+
 from gateway.port import IdentityStore
 from gateway.s3 import policies, sigv2
 from gateway.s3.errors import S3Error
@@ -32,6 +34,17 @@ from objstore.model.identity import BUILT_IN, Identity, Principal, Session
 
 ROOT = Principal()
 _ALL_OF_ROOT = (("the root of the account", policies.parse(BUILT_IN["admin"])),)
+
+
+class Client(msgspec.Struct, frozen=True, gc=False):
+    """Where a request comes from: the other end of its connection, or whom a proxy names (`gateway.proxies`)."""
+
+    remote: str  # its address
+    secure: bool  # by TLS
+
+    @property
+    def scheme(self) -> str:
+        return "https" if self.secure else "http"
 
 
 @dataclass(frozen=True, slots=True)

@@ -72,7 +72,7 @@ async def upload_part(call: Call) -> web.StreamResponse:
 async def complete_upload(call: Call) -> web.StreamResponse:
     condition = write_condition(call.headers)
     chosen = parse_complete(await read_document(call, has_checksum=False))  # it is of the object
-    location = f"{call.request.scheme}://{call.headers.get('host', '')}{call.target.path}"
+    location = f"{call.trace.client.scheme}://{call.headers.get('host', '')}{call.target.path}"
 
     async def work() -> Document:
         headers, digests = await _object_checksum(call, chosen)

@@ -66,7 +66,7 @@ async def post_object(call: Call) -> web.StreamResponse:
         post_policy.check(policy, call.bucket, fields, now)
     put = _as_put(call, form, auth)
     now_ms = call.settings.clock.wall_ms()
-    access = Access(call.engine, call.request, put.target, put.headers, auth, caller, now_ms)
+    access = Access(call.engine, call.trace.client, put.target, put.headers, auth, caller, now_ms)
     await access.check_operation(Operation.PUT_OBJECT)
     await form.measure()
     if policy is not None:
@@ -131,7 +131,7 @@ def _answer(call: Call, fields: dict[str, str], info: ObjectInfo, headers: dict[
         more = f"bucket={percent_encode(call.bucket)}&key={percent_encode(call.key)}&etag={etag}"
         where = percent_encode(where, keep=_OF_URLS)
         return empty(303, {**headers, "Location": where + ("&" if "?" in where else "?") + more})
-    scheme = "https" if call.request.secure else "http"
+    scheme = call.trace.client.scheme
     path = percent_encode(call.key, keep="/")
     host = call.headers.get("host", "")
     headers["Location"] = f"{scheme}://{host}/" + (path if call.target.virtual_host else f"{call.bucket}/{path}")

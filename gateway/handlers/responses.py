@@ -69,6 +69,19 @@ class Whole(web.StreamResponse):
         await writer.write_headers(f"HTTP/{version[0]}.{version[1]} {status} {self.reason}", headers)
         return writer
 
+    def render(self) -> bytes | None:
+        """As `prepare` and `write_eof` send it for a PUT or DELETE that wants its connection to stay. None: it has
+        headers that are theirs to judge."""
+        headers, status = self.headers, self.status
+        if not "".join([*headers, *headers.values()]).isprintable():
+            return None
+        lines = [f"HTTP/1.1 {status} {self.reason}", *map(": ".join, headers.items())]
+        if status not in _WITHOUT_BODY:
+            lines.append(f"Content-Length: {self.length}")
+        if self._stays is False:
+            lines.append("Connection: close")
+        return "\r\n".join([*lines, "", ""]).encode() + self.body
+
     async def write_eof(self, data: bytes = b"") -> None:
         await self._writer.write_eof(self.body)
 
@@ -100,21 +113,17 @@ async def begin(call: Call, response: web.StreamResponse) -> None:
     call.trace.stream = response
 
 
-def failure(request: web.BaseRequest, trace: Trace, error: S3Error) -> web.StreamResponse:
+def failure(trace: Trace, error: S3Error) -> web.StreamResponse:
     """The error as a whole response; HEAD has no body, so there only the status tells."""
     trace.error = error.code
     body = b""
-    if request.method != "HEAD" and error.status != 304:
-        body = render_error(error, resource=resource(request), request_id=trace.request_id)
+    if trace.method != "HEAD" and error.status != 304:
+        body = render_error(error, resource=trace.path, request_id=trace.request_id)
     return Whole(error.status, {**error.headers, "Content-Type": XML_TYPE}, body)
 
 
-def resource(request: web.BaseRequest) -> str:
-    """The path as it was sent, always printable; without the query, which may hold a presigned signature."""
-    return shown_path(request.raw_path.partition("?")[0])
-
-
 def shown_path(path: str) -> str:
+    """The path as it was sent, always printable. Never the query, which may hold a presigned signature."""
     return path if _PLAIN_PATH.fullmatch(path) else quote(path, safe=_SHOWN, errors="surrogateescape")
 
 
@@ -180,5 +189,5 @@ def _late_document(call: Call, task: asyncio.Task[Document]) -> bytes:
         raise error
     mapped = as_s3_error(error, call.trace)
     call.trace.error = mapped.code
-    document = render_error(mapped, resource=resource(call.request), request_id=call.trace.request_id)
+    document = render_error(mapped, resource=call.trace.path, request_id=call.trace.request_id)
     return document.removeprefix(DECLARATION)

@@ -15,7 +15,7 @@ from aiohttp import web
 
 from gateway.handlers.bodies import incoming
 from gateway.handlers.call import Trace
-from gateway.handlers.callers import Caller, authenticate
+from gateway.handlers.callers import Caller, Client, authenticate
 from gateway.handlers.responses import as_s3_error
 from gateway.port import IdentityStore
 from gateway.s3 import policies, sts
@@ -86,7 +86,7 @@ async def _answer(
         return sts.identity_document(caller.principal, trace.request_id)
     if settings.identities is None:
         raise sts.Fault("NotImplemented", 501, f"{action} is not implemented: this gateway knows no users.")
-    asked = _Asked(request, target, headers, auth, caller, caller.principal, settings.identities, now_ms)
+    asked = _Asked(trace.client, target, headers, auth, caller, caller.principal, settings.identities, now_ms)
     if action == sts.GET_SESSION_TOKEN:
         return sts.session_document(*_session_token(asked, fields), trace.request_id)
     return sts.role_document(*await _assume_role(asked, sts.read_assume_role(fields)), trace.request_id)
@@ -96,7 +96,7 @@ async def _answer(
 class _Asked:
     """An authenticated request."""
 
-    request: web.BaseRequest
+    client: Client
     target: Target
     headers: Mapping[str, str]
     auth: Auth
@@ -137,8 +137,8 @@ def _is_let(asked: _Asked, action: str, resource: str) -> bool:
         asked.headers,
         asked.auth,
         asked.principal,
-        remote=asked.request.remote or "",
-        secure=asked.request.secure,
+        remote=asked.client.remote,
+        secure=asked.client.secure,
         now_ms=asked.now_ms,
         session=asked.caller.session,
     )

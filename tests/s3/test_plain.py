@@ -145,7 +145,7 @@ def raw(url: str, more: str = "") -> bytes:
 
 
 def test_forms_are_bounded_and_hold_no_secret_of_a_client(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    reads = plain.PlainReads(settings(identities=world.identities), SigningKeys())
+    reads = plain.PlainRequests(settings(identities=world.identities), SigningKeys())
     sts = boto3.client(
         "sts", endpoint_url=world.url, region_name=REGION,
         aws_access_key_id=ACCESS_KEY, aws_secret_access_key=SECRET_KEY,
@@ -175,24 +175,30 @@ def plain_requests() -> tuple[bytes, ...]:
     with local_gateway(MemoryEngine(), settings()) as gateway:
         with Wire(gateway.host, gateway.port, ACCESS_KEY, SECRET_KEY) as wire:
             of_sdk = wire.head("HEAD", "/mine/x", {plain.CALL_ID: "12-ab", "range": "bytes=1-"})[0]
-    return raw(url), raw(sorted_url, "Connection: keep-alive\r\n"), raw("http://here/mine/x?v=1"), of_sdk
+    reads = raw(url), raw(sorted_url, "Connection: keep-alive\r\n"), raw("http://here/mine/x?v=1"), of_sdk
+    return (
+        *reads,
+        b"PUT /mine/x HTTP/1.1\r\nHost: here\r\nContent-Length: 2\r\n\r\n",
+        b"DELETE" + raw("http://here/mine/x")[3:],
+    )
 
 
 PIECES = (
     *(bytes([one]) for one in b"\0\t\n\r #%&+,/0:=?Aa\x7f\xe4"),
     *(b"", b"\r\n", b"\r\n\r\n", b"Signature=", b"&X-Amz-Signature=", b"&acl", b"&response-expires=1"),
+    b"?content-length=1",
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
     *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
 )
 
 
-@examples(max_examples=1500, deadline=None)
-@given(st.integers(0, 3), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
+@examples(max_examples=2200, deadline=None)
+@given(st.integers(0, 5), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
 def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     which: int, edits: list[tuple[int, int, bytes]]
 ) -> None:
     request, chosen, keys = plain_requests()[which], settings(), SigningKeys()
-    reads, now = plain.PlainReads(chosen, keys), time.time()
+    reads, now = plain.PlainRequests(chosen, keys), time.time()
     assert reads.read(request, now) is not None
     for place, length, piece in edits:  # every other one at the end of a line, or of all
         ends = [at for at in range(len(request) + 1) if request[at : at + 1] in (b"\r", b"")]
@@ -202,8 +208,15 @@ def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     if said is None:
         return
     parser = HttpRequestParser(Mock(), Mock(), 1 << 16)
-    [(message, body), (behind, _)], is_upgrade, _ = parser.feed_data(request + raw("http://here/next"))
-    assert body.is_eof() and behind.path == "/next?" and not is_upgrade and not message.should_close
+    length = int(said.headers.get("content-length", 0))
+    [(message, body), (behind, _)], is_upgrade, _ = parser.feed_data(request + b"b" * length + raw("http://here/next"))
+    assert (
+        body.is_eof()
+        and body.total_bytes == length
+        and behind.path == "/next?"
+        and not is_upgrade
+        and not message.should_close
+    )
     headers = collect_headers(message.raw_headers)
     target = parse_target(message.path, headers["host"], None)
     asking = authenticate(message.method, target, headers, root=chosen.keys, identities=None, keys=keys, now=now)

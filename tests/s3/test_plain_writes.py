@@ -1,0 +1,234 @@
+"""A plain PUT or DELETE that comes whole is never parsed: it is done once, and answered and logged as any other."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import json
+import logging
+import socket
+import struct
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from gateway.app import BODY_BYTES_MAX
+from gateway.handlers.responses import Whole
+from tests.s3 import test_ready
+from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY
+from tests.s3.test_ready import RULES, Heard, Rig, X
+from tests.s3.wire import Wire
+
+rig = test_ready.rig
+
+
+def write(rig: Rig, method: str = "PUT", path: str = "/mine/x", body: bytes = b"two", **more: str) -> bytes:
+    headers = {name.replace("_", "-"): value for name, value in more.items()}
+    body = body if method == "PUT" else b""
+    with Wire(rig.gateway.host, rig.gateway.port, ACCESS_KEY, SECRET_KEY) as wire:
+        head, _ = wire.head(
+            method, path, {"content-length": str(len(body)), **headers}, hashlib.sha256(body).hexdigest()
+        )
+    return head + body
+
+
+@contextlib.contextmanager
+def at_one_moment(rig: Rig) -> Iterator[None]:
+    """The gateway reads nothing of what is sent in here before all of it is there."""
+    stands, sent = threading.Event(), threading.Event()
+    rig.gateway.loop.call_soon_threadsafe(lambda: (stands.set(), sent.wait(30)))
+    assert stands.wait(30)
+    yield
+    sent.set()
+
+
+def eventually(holds: Callable[[], object]) -> bool:
+    until = time.monotonic() + 30
+    while not holds() and time.monotonic() < until:
+        time.sleep(0.002)
+    return bool(holds())
+
+
+def stored(rig: Rig) -> bytes:
+    return bytes(rig.s3.get_object(**X)["Body"].read())
+
+
+def hold_puts(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> tuple[list[str], Callable[[], object]]:
+    """Their keys as they begin, and what lets them go on."""
+    put, gate, begun = rig.engine.put_object, asyncio.Event(), list[str]()
+
+    async def slow(bucket: str, key: str, *rest: Any, **more: Any) -> Any:
+        begun.append(key)
+        await gate.wait()
+        return await put(bucket, key, *rest, **more)
+
+    monkeypatch.setattr(rig.engine, "put_object", slow)
+    return begun, lambda: rig.gateway.loop.call_soon_threadsafe(gate.set)
+
+
+WRITES: dict[str, tuple[int, Callable[[Rig], bytes]]] = {
+    "put": (200, write),
+    "empty": (200, lambda rig: write(rig, body=b"")),
+    "in fragments": (200, lambda rig: write(rig, body=bytes(40_000))),
+    "described": (200, lambda rig: write(rig, x_amz_meta_of="mine", x_amz_checksum_crc32="EcqKZg==")),
+    "presigned": (200, lambda rig: rig.request(method="PUT", more="Content-Length: 2\r\n") + b"ab"),
+    "delete": (204, lambda rig: write(rig, "DELETE")),
+    "other bytes": (400, lambda rig: write(rig)[:-1] + b"!"),
+    "condition": (412, lambda rig: write(rig, if_none_match="*")),
+    "no bucket": (404, lambda rig: write(rig, path="/other/x")),
+    "no length": (411, lambda rig: rig.request(method="PUT")),
+}
+
+
+@pytest.mark.parametrize("kind", WRITES)
+def test_answer_and_log_are_those_of_a_request_that_was_parsed(
+    rig: Rig, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def seen(heard: Heard) -> tuple[object, ...]:
+        line = vars(caplog.records[-1])
+        assert line["request_id"] == rig.ids[-1]
+        fields = ("msg", "remote", "access_key", "operation", "status", "error", "bytes_in", "bytes_out")
+        return heard._replace(body=heard.body.replace(rig.ids[-1].encode(), b"")), *map(line.get, fields)
+
+    rig.s3.put_bucket_lifecycle_configuration(Bucket="mine", LifecycleConfiguration=RULES)
+    caplog.set_level(logging.INFO, "gateway.access")
+    (status, make), handled = WRITES[kind], rig.handled
+    with at_one_moment(rig):
+        rig.line.sendall(make(rig))
+    heard = rig.hear()
+    assert (heard.status, rig.handled) == (status, handled)
+    assert seen(heard) == seen(rig.ask_handler(make(rig))) and rig.handled == handled + 1
+
+
+def test_a_signature_is_of_one_method(rig: Rig) -> None:
+    assert rig.ask(b"DELETE" + rig.request()[3:]).status == 403 and stored(rig) == b"one"
+
+
+@pytest.mark.parametrize("how", ["in two parts", "with the next", "long", "odd answer"])
+def test_any_other_is_parsed(rig: Rig, how: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    inner = write(rig, "DELETE")
+    body = inner + bytes(BODY_BYTES_MAX if how == "long" else 0)
+    request, handled = write(rig, body=body), rig.handled
+    if how == "in two parts":
+        rig.line.sendall(request.removesuffix(inner))
+        rig.let_gateway_read()
+        request = inner
+    if how == "odd answer":
+        monkeypatch.setattr(Whole, "render", lambda _: None)
+    assert rig.ask(request + (rig.request() if how == "with the next" else b"")).status == 200
+    assert how != "with the next" or rig.hear().body == body
+    assert (rig.handled > handled or how == "odd answer") and stored(rig) == body
+
+
+def test_one_that_waits_is_in_flight_is_not_overtaken_and_is_done_once(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun, release = hold_puts(rig, monkeypatch)
+    for one in (write(rig), rig.request(), write(rig, path="/mine/y")):
+        rig.line.sendall(one)
+        rig.let_gateway_read()
+        assert eventually(lambda: begun) and (begun, rig.gateway.running.traffic.in_flight) == (["x"], 1)
+    release()
+    assert [rig.hear().body for _ in range(3)] == [b"", b"two", b""] and begun == ["x", "y"]
+
+
+def test_a_client_that_has_closed_its_direction_is_answered(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    begun, release = hold_puts(rig, monkeypatch)
+    rig.line.sendall(write(rig))
+    rig.line.shutdown(socket.SHUT_WR)
+    rig.let_gateway_read()
+    release()
+    assert (rig.hear().status, rig.file.read(), begun) == (200, b"", ["x"])
+
+
+def test_one_whose_client_is_gone_is_finished_and_logged(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "gateway.access")
+    begun, release = hold_puts(rig, monkeypatch)
+    with socket.create_connection((rig.gateway.host, rig.gateway.port)) as line:
+        line.sendall(write(rig))
+        assert eventually(lambda: begun)
+        line.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    rig.let_gateway_read()
+    release()
+    asyncio.run_coroutine_threadsafe(rig.gateway.running._server.gateway.wait_idle(), rig.gateway.loop).result(30)
+    assert stored(rig) == b"two" and "PUT /mine/x 200" in caplog.messages
+
+
+def test_a_gateway_that_stops_answers_it_and_closes(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    _, release = hold_puts(rig, monkeypatch)
+    rig.line.sendall(write(rig))
+    rig.let_gateway_read()
+    closing = asyncio.run_coroutine_threadsafe(rig.gateway.running.close(), rig.gateway.loop)
+    asyncio.run_coroutine_threadsafe(asyncio.sleep(0.05), rig.gateway.loop).result()
+    release()
+    heard = rig.hear()
+    assert (heard.status, heard.headers["Connection"], rig.file.read()) == (200, "close", b"")
+    closing.result()
+
+
+def test_a_gateway_whose_grace_is_over_cuts_it_off(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    hold_puts(rig, monkeypatch)
+    rig.line.sendall(write(rig))
+    rig.let_gateway_read()
+    rig.gateway.close(0.05).result(30)
+    asyncio.run_coroutine_threadsafe(rig.gateway.running._server.gateway.wait_idle(), rig.gateway.loop).result(10)
+
+
+def test_it_is_done_once_though_its_connection_ends_between_parser_and_handler(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun, release = hold_puts(rig, monkeypatch)
+    rig.line.sendall(write(rig))
+    assert eventually(lambda: begun)
+    (connection,) = rig.gateway.running._server.gateway._busy
+    rig.gateway.loop.call_soon_threadsafe(connection.force_close)
+    rig.let_gateway_read()
+    release()
+    assert begun == ["x"]
+
+
+@pytest.mark.parametrize("rig", [{"requests_max": 4}], indirect=True)
+def test_strangers_of_the_same_moment_do_not_take_its_place(rig: Rig) -> None:
+    with contextlib.ExitStack() as stack:
+        lines = [stack.enter_context(socket.create_connection((rig.gateway.host, rig.gateway.port))) for _ in range(6)]
+        rig.let_gateway_read()
+        with at_one_moment(rig):
+            rig.line.sendall(write(rig))
+            for line in lines:
+                line.sendall(b"DELETE /mine/x HTTP/1.1\r\nHost: here\r\n\r\n")
+        assert rig.hear().status == 200
+
+
+@pytest.mark.parametrize("rig", [{"proxies": ["127.0.0.1"]}], indirect=True)
+def test_what_cannot_be_parsed_is_refused_behind_a_proxy_too(rig: Rig) -> None:
+    assert rig.ask(b"PUT /mine/x HTTP/1.1\r\nno header\r\n\r\n").status == 400
+
+
+@pytest.mark.parametrize("rig", [{"requests_max": 1}], indirect=True)
+def test_it_takes_a_place(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    begun, release = hold_puts(rig, monkeypatch)
+    with Wire(rig.gateway.host, rig.gateway.port, ACCESS_KEY, SECRET_KEY) as wire:
+        wire.send(write(rig, path="/mine/y"))
+        assert eventually(lambda: begun) and rig.ask(write(rig, "DELETE", "/mine/z")).status == 503
+        release()
+        assert wire.answer().status == 200
+
+
+@pytest.mark.parametrize(("rig", "status"), [({"proxies": ["127.0.0.1"]}, 200), ({}, 403)], indirect=["rig"])
+@pytest.mark.parametrize(
+    "condition", [{"Bool": {"aws:SecureTransport": "false"}}, {"NotIpAddress": {"aws:SourceIp": "10.0.0.7"}}]
+)
+def test_policies_believe_only_a_proxy_of_ours(rig: Rig, status: int, condition: object) -> None:
+    denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::mine/*"}
+    policy = {"Version": "2012-10-17", "Statement": [denial | {"Condition": condition}]}
+    rig.s3.put_bucket_policy(Bucket="mine", Policy=json.dumps(policy))
+    handled = rig.handled
+    assert rig.ask(write(rig)).status == 403
+    assert rig.ask(write(rig, x_forwarded_for="10.0.0.7", x_forwarded_proto="https")).status == status
+    assert rig.handled == handled
