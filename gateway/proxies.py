@@ -25,10 +25,8 @@ class Proxies:
         """Of a request that came from `peer` with these headers; the values of one that came twice joined by commas."""
         if not self._networks or not self.is_proxy(peer.remote):
             return peer
-        secure = (
-            peer.secure if forwarded_proto is None else forwarded_proto.rpartition(",")[2].strip().lower() == "https"
-        )
-        return Client(self.behind(peer.remote, forwarded_for), secure)
+        scheme = peer.scheme if forwarded_proto is None else forwarded_proto.rpartition(",")[2].strip().lower()
+        return Client(self.behind(peer.remote, forwarded_for), scheme == "https")
 
     def behind(self, remote: str, forwarded_for: str) -> str:
         """The client of a request that came from `remote` with this X-Forwarded-For."""

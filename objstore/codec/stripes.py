@@ -41,12 +41,10 @@ class SegmentShape:
 
     def __post_init__(self) -> None:
         assert self.length > 0 and self.k > 0 and self.m >= 0 and self.cell_size > 0
-        full = self.k * self.cell_size
-        stripes = -(-self.length // full)
-        rest = self.length - (stripes - 1) * full
+        object.__setattr__(self, "stripes", -(-self.length // (self.k * self.cell_size)))
+        rest = self.stripe_length(self.stripes - 1)
         last = -(-rest // self.k)
         data_cells = [max(0, min(last, rest - shard * last)) for shard in range(self.k)]
-        object.__setattr__(self, "stripes", stripes)
         object.__setattr__(self, "_last", last)
         object.__setattr__(self, "_last_cells", (*data_cells, *[last] * self.m))
 

@@ -19,7 +19,7 @@ LISTING_BYTES_MAX: Final = 4 * limits.KIB
 VALUE_BYTES_MAX: Final = limits.SCAN_BYTES_MAX  # one register always fits a page
 
 
-def real(ballot: bytes) -> bytes:
+def checked_ballot(ballot: bytes) -> bytes:
     if ballot == NONE:
         raise InvalidRequest("the zero ballot means 'nothing'; a round needs a real one")
     return ballot
@@ -46,7 +46,7 @@ def values_in(request: RegInstall, payload: Buffer) -> Iterator[tuple[bytes, byt
     lists = (request.listings, request.states, request.data_lengths)
     if len(request.ballots) != 16 * count or any(len(one) != count for one in lists):
         raise InvalidRequest("RegInstall: its lists differ in length")
-    ballots = [real(request.ballots[at : at + 16]) for at in range(0, 16 * count, 16)]
+    ballots = [checked_ballot(request.ballots[at : at + 16]) for at in range(0, 16 * count, 16)]
     datas = _cut(payload, request.data_lengths, "RegInstall")
     return zip(request.keys, ballots, request.listings, request.states, datas, strict=True)
 

@@ -32,7 +32,7 @@ from objstore.node.pace import Pace
 from objstore.node.recent import Recent
 from objstore.node.register_changes import Step, Totals, Whole, stored
 from objstore.node.register_pages import list_pages, look_at, pull_page, scan_page
-from objstore.node.register_requests import accepts_in, check_value, real, values_in
+from objstore.node.register_requests import accepts_in, check_value, checked_ballot, values_in
 from objstore.node.register_rows import NOTHING, Held
 from objstore.node.space import Space
 from objstore.ports import KV, Buffer, Later
@@ -152,7 +152,7 @@ class RegisterStore:
         place = rows.place_of(request.partition, request.key)
         held, floor = self._current(request.partition, place), self._absent.floor(request.partition)
         before = self._absent.state(request.partition, held.acceptor)
-        state, granted = acceptor.prepare(before, real(request.ballot), floor)
+        state, granted = acceptor.prepare(before, checked_ballot(request.ballot), floor)
         if not granted:
             return RegRefused(acceptor.refusal(before, floor)), b""
         if acceptor.is_joint(request.tag) and request.tag > self._fence(request.partition):
@@ -194,7 +194,7 @@ class RegisterStore:
         place = rows.place_of(partition, request.key)
         held, floor = self._current(partition, place), self._absent.floor(partition)
         before = self._absent.state(partition, held.acceptor)
-        state, granted = acceptor.accept(before, real(request.ballot), floor)
+        state, granted = acceptor.accept(before, checked_ballot(request.ballot), floor)
         if not granted:
             return RegRefused(acceptor.refusal(before, floor))
         if state == held.acceptor:
@@ -210,7 +210,7 @@ class RegisterStore:
         if request.tag < self._fence(partition):
             return self._stale(partition), b""
         known = max(self._absent.reserved(partition), self._absent.floor(partition))
-        if real(request.ballot) <= known:
+        if checked_ballot(request.ballot) <= known:
             return Later(self._commits.submit(), (RegRefused(known), b""))  # new owners count it as the promise
         full = not self._space.has_room_for_register()
         answer = RegState(NONE, b"", b"", self._absent.floor(partition), full)
@@ -315,7 +315,7 @@ class RegisterStore:
         if request.tag > self._fence(partition):
             # A late round of joint owners would bring back what the old ones still hold. (Copies ended with its fence.)
             self._raise_fence([partition], request.tag, ends_copies=False)
-        if (asked := real(request.floor)) > self._absent.floor(partition):
+        if (asked := checked_ballot(request.floor)) > self._absent.floor(partition):
             self._absent.raise_floor(partition, asked)
         floor = self._absent.floor(partition)
         gone: dict[bytes, Step] = {}
