@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from itertools import chain, islice, repeat
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
@@ -20,24 +21,27 @@ log = logging.getLogger(__name__)
 WIDTH = 16  # calls in flight
 LIST_LIMIT = 8192
 
+_Signature = tuple[int, int]  # of a partition on a node: the start of its process, and changes since
+
 
 class FragmentSurvey:
     def __init__(self, calls: Calls, clock: Clock, holdings: Holdings) -> None:
         self._calls = calls
         self._clock = clock
         self._holdings = holdings
-        self._looks: dict[tuple[NodeId, int], LastRead] = {}
+        self._looks: dict[NodeId, list[LastRead]] = {}  # by partition
+        # Nodes of which all is known as of these counters. Their looks are not kept up, as long as they tell changes.
+        self._level: dict[NodeId, NodeStatsReply] = {}
         self._marks: dict[NodeId, tuple[int, bool]] = {}  # up to where, and whether all since lists were read
 
     def hurry(self) -> None:
         """Partitions that change all the time are due, too."""
-        for look in self._looks.values():
+        for look in chain.from_iterable(self._looks.values()):
             look.at = float("-inf")
 
-    def rests(self, nodes: Collection[NodeId], partitions: int) -> bool:
+    def rests(self, nodes: Collection[NodeId]) -> bool:
         """All was read as it looked then."""
-        looks = (self._looks.get((node, partition)) for node in nodes for partition in range(partitions))
-        return all(look is not None and look.rests for look in looks)
+        return all(node in self._level for node in nodes)
 
     async def read(self, stats: Mapping[NodeId, NodeStatsReply], partitions: int, needed: Collection[int]) -> bool:
         """What has changed until these `stats`. `needed`: partitions of which something must be known now. False if a
@@ -45,18 +49,13 @@ class FragmentSurvey:
         now = self._clock.monotonic()
         told = await self._hear(stats)
         due: list[tuple[NodeId, int]] = []
-        for node, counters in stats.items():
-            is_told = told.get(node)
-            for partition in range(partitions):
-                changes = counters.data_changes[partition] if partition < len(counters.data_changes) else 0
-                signature = (counters.boot, changes)
-                look = self._looks.setdefault((node, partition), LastRead())
-                if is_told and look.signature is not None:
-                    look.signature = look.seen = signature
-                elif is_told is False and look.signature != signature:
-                    look.signature = None  # read now, whatever else: later changes are told
-                if look.due(signature, now) or (partition in needed and signature != look.signature):
-                    due.append((node, partition))
+        behind = [node for node in stats if not (told.get(node) and node in self._level)]
+        for node in behind:
+            if not (node in self._looks or node in told or stats[node].fragments or self._holdings.notes(node)):
+                self._begin_empty(node, stats[node], partitions)
+                continue
+            found = self._due_on(node, _signatures(stats[node], partitions), told.get(node), needed, now)
+            due += [(node, partition) for partition in found]
             await asyncio.sleep(0)
         due.sort(key=lambda one: one[1])  # all nodes of a partition close together in time
         missing = 0
@@ -70,11 +69,40 @@ class FragmentSurvey:
                 missing += 1
                 return
             self._holdings.set_list(*what, fragments)
-            look = self._looks[what]
+            look = self._looks[what[0]][what[1]]
             look.signature, look.at = look.seen, now
 
         await in_parallel(WIDTH, due, one)
+        for node, counters in stats.items():
+            if node in self._level or all(look.rests for look in self._looks[node]):
+                self._level[node] = counters
         return not missing
+
+    def _begin_empty(self, node: NodeId, stats: NodeStatsReply, partitions: int) -> None:
+        """Of a node that is new here and holds nothing no list is read. What has come since `stats` shows in the
+        counters of the next look."""
+        self._looks[node] = [LastRead() for _ in range(partitions)]
+        self._level[node] = stats
+        for partition in range(partitions):
+            self._holdings.set_list(node, partition, b"")
+
+    def _due_on(
+        self, node: NodeId, signatures: Sequence[_Signature], is_told: bool | None, needed: Collection[int], now: float
+    ) -> list[int]:
+        """Partitions whose lists are to be read. `is_told`: see `_hear`."""
+        looks = self._looks[node] = self._looks.get(node) or [LastRead() for _ in signatures]
+        if (level := self._level.pop(node, None)) is not None:
+            for look, signature in zip(looks, _signatures(level, len(looks)), strict=True):
+                look.signature = look.seen = signature
+        due = []
+        for partition, (look, signature) in enumerate(zip(looks, signatures, strict=True)):
+            if is_told and look.signature is not None:
+                look.signature = look.seen = signature
+            elif is_told is False and look.signature != signature:
+                look.signature = None  # read now, whatever else: later changes are told
+            if look.due(signature, now) or (partition in needed and signature != look.signature):
+                due.append(partition)
+        return due
 
     async def _hear(self, nodes: Collection[NodeId]) -> dict[NodeId, bool]:
         """Take over what came and went on nodes since the last time.
@@ -115,3 +143,7 @@ class FragmentSurvey:
                 after, more = page.fragments[-21:], page.more and bool(page.fragments)
             if noted == self._holdings.notes(node, partition):
                 return b"".join(pages)
+
+
+def _signatures(stats: NodeStatsReply, partitions: int) -> list[_Signature]:
+    return list(zip(repeat(stats.boot), islice(chain(stats.data_changes, repeat(0)), partitions)))

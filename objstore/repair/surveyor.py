@@ -14,8 +14,8 @@ import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import chain
-from operator import attrgetter
+from itertools import chain, compress
+from operator import attrgetter, ne
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
@@ -46,6 +46,8 @@ WIDTH = 16  # calls in flight
 JUDGED_AT_ONCE = 200  # between two turns of the event loop: a few ms
 LOADED_AT_ONCE = 100  # registers, for the same reason; up to WIDTH partitions are loaded side by side
 SPARSE = 4  # up to so many changed registers are read one by one instead of by a scan
+
+_Counters = tuple[Topology, Mapping[NodeId, tuple[int, Sequence[int]]]]  # of each node: its start, changes by partition
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +86,9 @@ class Surveyor:
         self._registers = FollowedRegisters(calls)
         self._put_off: set[int] = set()  # partitions that the last look has left for the next one
         # Counters under which all was read, of registers and of fragments.
-        self._meta_rest: tuple[Topology, Mapping[NodeId, tuple[int, Sequence[int]]]] | None = None
-        self._data_rest: tuple[Topology, Mapping[NodeId, tuple[int, Sequence[int]]]] | None = None
+        self._meta_rest: _Counters | None = None
+        self._data_rest: _Counters | None = None
+        self._meta_seen: _Counters | None = None  # under which every partition was last looked at
 
     def hurry(self) -> None:
         """The next look reads whatever has changed, partitions that change all the time too."""
@@ -107,7 +110,7 @@ class Surveyor:
                 look.known_at = now
             self.known_at = now
         else:
-            needed = await self._read_registers(topology)
+            needed = await self._read_registers(counters)
             self._meta_rest = counters if all(look.rests for look in self._meta.values()) else None
             late = await self._ask_all(topology)
             self.stats = {node: late[node] for node in self.stats if node in late}
@@ -116,9 +119,8 @@ class Surveyor:
         self.listed = True
         if counters != self._data_rest:
             self.rests = False
-            partitions = topology.map.partitions
-            self.listed = await self._fragments.read(self.stats, partitions, needed)
-            self._data_rest = counters if self._fragments.rests(self.stats, partitions) else None
+            self.listed = await self._fragments.read(self.stats, topology.map.partitions, needed)
+            self._data_rest = counters if self._fragments.rests(self.stats) else None
         self.inventory.end_look()
         await self._judge()
         self.complete = True
@@ -146,24 +148,10 @@ class Surveyor:
 
     # --- registers ---
 
-    async def _read_registers(self, topology: Topology) -> dict[int, None]:
+    async def _read_registers(self, counters: _Counters) -> dict[int, None]:
         """Load what changed. Returns the data partitions that blobs not seen before are in."""
-        now = self._clock.monotonic()
-        due: dict[int, tuple[NodeId, ...]] = {}
-        for partition in range(topology.map.partitions):
-            owners = topology.meta_view(partition).sets[0]
-            answering = tuple(node for node in owners if node in self.stats)
-            signature = (
-                topology.meta_view(partition).tag,
-                *((n, *self._meta_counter(n, partition)) for n in answering),
-            )
-            look = self._meta.setdefault(partition, _Meta())
-            if look.due(signature, now):
-                due[partition] = answering
-            elif signature == look.signature:
-                look.known_at = now
-            if partition % 1024 == 1023:
-                await asyncio.sleep(0)
+        topology, now = counters[0], self._clock.monotonic()
+        due = await self._due(counters, now)
         await self._registers.hear(topology, self.stats)
         digests = await self._digests(due)
         needed: dict[int, None] = {}
@@ -193,6 +181,27 @@ class Surveyor:
         await in_parallel(WIDTH, due, one)
         self.known_at = min(look.known_at for look in self._meta.values())
         return needed
+
+    async def _due(self, counters: _Counters, now: float) -> dict[int, tuple[NodeId, ...]]:
+        """Partitions that are to be read, with their owners that answer."""
+        topology, moved, self._meta_seen = counters[0], _moved(self._meta_seen, counters), None
+        due: dict[int, tuple[NodeId, ...]] = {}
+        for partition in range(topology.map.partitions):
+            if partition and not partition % 1024:
+                await asyncio.sleep(0)
+            look = self._meta.get(partition) or self._meta.setdefault(partition, _Meta())
+            if partition not in moved and look.rests:
+                look.known_at = now
+                continue
+            view = topology.meta_view(partition)
+            answering = tuple(node for node in view.sets[0] if node in self.stats)
+            signature = (view.tag, *((n, *self._meta_counter(n, partition)) for n in answering))
+            if look.due(signature, now):
+                due[partition] = answering
+            elif signature == look.signature:
+                look.known_at = now
+        self._meta_seen = counters
+        return due
 
     async def _ask_for_changed(
         self, topology: Topology, due: Mapping[int, tuple[NodeId, ...]], digests: Mapping[tuple[NodeId, int], Digest]
@@ -417,7 +426,22 @@ class Surveyor:
         """Of a node without a share: it took nothing in any more when the last look began to read what nodes hold, and
         nothing had changed there that is not read yet."""
         is_closed = node in self.stats and self.stats[node].closed
-        return is_closed and self.listed and self._fragments.rests((node,), self.inventory.topology.map.partitions)
+        return is_closed and self.listed and self._fragments.rests((node,))
+
+
+def _moved(before: _Counters | None, now: _Counters) -> Collection[int]:
+    """Partitions that may look otherwise than before."""
+    topology, nodes = now
+    everything = range(topology.map.partitions)
+    if before is None or before[0] is not topology or before[1].keys() != nodes.keys():
+        return everything
+    moved: set[int] = set()
+    for node, (boot, changes) in nodes.items():
+        boot_then, changes_then = before[1][node]
+        if (boot, len(changes)) != (boot_then, len(changes_then)):
+            return everything
+        moved.update(compress(everything, map(ne, changes, changes_then)))
+    return moved
 
 
 def _newest(ballots: Mapping[NodeId, Mapping[bytes, bytes]]) -> dict[bytes, tuple[bytes, NodeId]]:

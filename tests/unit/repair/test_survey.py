@@ -26,6 +26,7 @@ from objstore.repair.tally import Harm
 from objstore.wire.messages import (
     FragDelete,
     FragErase,
+    NodeStats,
     RegDigested,
     RegDigests,
     RegPull,
@@ -111,6 +112,33 @@ def test_a_quiet_look_asks_for_counters_only_and_a_change_re_reads_only_its_part
             assert looker.inventory.tally.histogram == [0, 0, 0, 0, 0, 0, 31]
             assert not looker.calls.count["FragList"], "from then on nodes tell what came and went"
             assert not looker.calls.count["RegPull"] + looker.calls.count["RegRead"], "and which registers have changed"
+
+    run(main, 21)
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_no_list_is_read_of_an_empty_node_and_nothing_missed_that_comes_meanwhile(late: bool) -> None:
+    """`late`: after the node has said that it is empty, and before it is first asked for changes."""
+
+    async def main() -> None:
+        async with MappedCluster(21) as sim:
+            await sim.engines[0].create_bucket("b")
+            looker = Looker(sim)
+            await looker.directory.wait_ready(10)
+            empty = {
+                machine.service.id: machine.service.stats(changes=True) for machine in sim.machines if machine.service
+            }
+            if late:
+                await put(sim, "k", 50_000)
+                looker.calls.instead = lambda node, request: empty[node] if isinstance(request, NodeStats) else None
+            await looker.look()
+            assert not looker.calls.count["FragList"] and looker.surveyor.listed
+            looker.calls.instead = lambda node, request: None
+            if not late:
+                await put(sim, "k", 50_000)
+            await looker.look(3)
+            assert looker.inventory.tally.histogram == [0, 0, 0, 0, 0, 0, 1]
+            assert looker.calls.count["FragList"] == 6
 
     run(main, 21)
 
