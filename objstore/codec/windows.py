@@ -58,11 +58,8 @@ class Outgoing:
             self.windows.append(window)
             self._bare.append(window[len(prefix) :])
         self.cells = [cell_in(self._bare[j], shape, j, stripes, stripe) for stripe in stripes for j in range(shape.k)]
-
-    @property
-    def size(self) -> int:
-        """Bytes of the body in it."""
-        return sum(map(len, self.cells))
+        self.size = sum(map(len, self.cells))  # bytes of the body in it
+        self.is_last = stripes.stop == shape.stripes
 
     def seal(self, codec: Codec, fragment: Callable[[int], FragmentId]) -> None:
         """Make the parity cells, and the checksums of all. `fragment`: the id of a shard."""

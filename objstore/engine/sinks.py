@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
+
 from objstore.engine.peers import Peers
 from objstore.engine.placing import Placer
 from objstore.model.errors import DeadlineExceeded, ObjstoreError, QuorumLost
@@ -24,137 +26,203 @@ COMMIT_TIMEOUT_S = 10.0
 SILENT_S_MAX = 30.0  # between two messages of a stream
 
 
+class Busy:
+    """The sinks of one segment that its writer has to wait for."""
+
+    def __init__(self) -> None:
+        self.sinks: set[int] = set()  # by shard
+        self._woken: asyncio.Future[None] | None = None
+
+    def end(self, shard: int) -> None:
+        self.sinks.discard(shard)
+        if not self.sinks:
+            self._wake()
+
+    async def wait(self, timeout_s: float | None = None) -> None:
+        """Until there is none, or that long."""
+        if not self.sinks:
+            return
+        loop = asyncio.get_running_loop()
+        self._woken = loop.create_future()
+        timer = None if timeout_s is None else loop.call_later(timeout_s, self._wake)
+        try:
+            await self._woken
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def _wake(self) -> None:
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
+
+
+class Route(msgspec.Struct, frozen=True):
+    """What the sinks of one segment share."""
+
+    peers: Peers
+    placer: Placer
+    partition: int
+    busy: Busy
+
+
 class Sink:
-    """Where the windows of one shard go. `error` is the last reason why a node did not take it."""
+    """Where the windows of one shard go. `length`: of the whole envelope."""
 
-    has_prefix = False  # the buffer of the first window begins with the header
+    prefix = b""  # what the buffer of the first window begins with
+    gave_up = False  # it will not take another window
+    asked: NodeId | None = None  # whose answer is waited for
 
-    def __init__(
-        self, peers: Peers, placer: Placer, partition: int, fragment: FragmentId, header: bytes, length: int
-    ) -> None:
-        self._peers = peers
-        self._placer = placer
-        self._partition = partition
+    def __init__(self, route: Route, fragment: FragmentId, length: int) -> None:
+        self._route = route
         self._fragment = fragment
+        self._length = length
+        self._buffered = 0  # where in the envelope the next buffer begins
+        self.node: NodeId | None = route.placer.first(fragment.shard)
+        self.error: ObjstoreError | None = None if self.node else route.placer.why_none()  # the last one
+
+    def buffer(self, length: int) -> memoryview:
+        """For the next window."""
+        offset, self._buffered = self._buffered, self._buffered + length
+        return self._route.peers.buffer_for(self.node, length, offset)
+
+    def put(self, window: memoryview) -> None:
+        """It is `busy` while it holds too many."""
+        raise NotImplementedError
+
+    def finish(self) -> None:
+        """That was all. It is `busy` until the shard is durable, or no node is left for it."""
+        raise NotImplementedError
+
+    @property
+    def is_durable(self) -> bool:
+        """On `node`."""
+        raise NotImplementedError
+
+    def leave(self) -> None:
+        """Whoever is `asked` counts as failed now."""
+        raise NotImplementedError
+
+    def stop(self) -> None:
+        """It asks nobody any more, and is not durable unless it is by now."""
+        raise NotImplementedError
+
+    async def close(self) -> None:
+        """`stop`, and nodes drop what they have begun."""
+        self.stop()
+
+
+class OneShot(Sink):
+    """Keeps the whole small envelope, so that it can be offered to one node after the other. It needs no task."""
+
+    is_durable = False
+
+    def __init__(self, route: Route, fragment: FragmentId, header: bytes, length: int) -> None:
+        super().__init__(route, fragment, length)
+        self.prefix = header
+        self._request = FragPut(route.partition, fragment.pack())
+        self._envelope: Buffer = b""
+
+    def put(self, window: memoryview) -> None:
+        self._envelope = b"".join((self._envelope, window)) if self._envelope else window
+
+    def finish(self) -> None:
+        assert len(self._envelope) == self._length
+        self._route.busy.sinks.add(self._fragment.shard)
+        self._send()
+
+    def _send(self) -> None:
+        self.asked = self.node
+        if self.node is None:
+            self._route.busy.end(self._fragment.shard)
+        else:
+            self._route.peers.send(self.node, self._request, self._envelope, self._told, timeout_s=PUT_TIMEOUT_S)
+
+    def _told(self, node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview = b"") -> None:
+        if node != self.asked:  # it was left, and is never asked again
+            return
+        if isinstance(reply, ObjstoreError):
+            self.error, self.node = reply, self._route.placer.after_failure(node)
+            self._send()
+        else:
+            self.asked, self.is_durable = None, True
+            self._route.busy.end(self._fragment.shard)
+
+    def leave(self) -> None:
+        if self.asked is not None:
+            self._told(self.asked, _silent(self.asked))
+
+    def stop(self) -> None:
+        self.asked = None
+
+    async def offer(self, node: NodeId) -> None:
+        """A second chance: store the envelope on this node, or raise why not."""
+        await self._route.peers.call(node, self._request, self._envelope, timeout_s=PUT_TIMEOUT_S)
+
+
+class Stream(Sink):
+    """Sends windows as they come; a node that fails is given up and the shard is rebuilt at the end."""
+
+    def __init__(self, route: Route, fragment: FragmentId, header: bytes, length: int) -> None:
+        super().__init__(route, fragment, length)
         self._header = header
-        self.prefix = header if self.has_prefix else b""
-        self._length = length  # of the whole envelope
-        self.node: NodeId | None = placer.first(fragment.shard)
-        self.error: ObjstoreError | None = None if self.node else placer.why_none()
-        self._buffered = len(header) - len(self.prefix)  # where in it the next buffer begins
-        self.gave_up = False  # it will not take another window
-        self.asked: NodeId | None = None  # whose answer is waited for
+        self._buffered = len(header)
+        self._queue: asyncio.Queue[memoryview | None] = asyncio.Queue()
+        self._stream: int | None = None
+        self._is_finishing = self._is_committed = False
         self._waiting: asyncio.Timeout | None = None
+        self._pump = asyncio.create_task(self._run())
+
+    def put(self, window: memoryview) -> None:
+        if not self.gave_up:
+            self._queue.put_nowait(window)
+            if self._queue.qsize() > WINDOWS_QUEUED:
+                self._route.busy.sinks.add(self._fragment.shard)
+
+    def finish(self) -> None:
+        if not self.gave_up:
+            self._is_finishing = True
+            self._queue.put_nowait(None)
+            self._route.busy.sinks.add(self._fragment.shard)
+
+    @property
+    def is_durable(self) -> bool:
+        """Raises what was not foreseen."""
+        return self._pump.done() and not self._pump.cancelled() and self._pump.result()
+
+    def leave(self) -> None:
+        if self._waiting is not None:
+            self._waiting.reschedule(0.0)
+
+    def stop(self) -> None:
+        self._pump.cancel()
 
     async def _ask(self, node: NodeId, request: Request, payload: Buffer = b"", *, timeout_s: float) -> Reply:
         """As `Peers.call`, until `leave`."""
         self.asked = node
         try:
             async with asyncio.timeout(None) as self._waiting:
-                reply, _ = await self._peers.call(node, request, payload, timeout_s=timeout_s)
+                reply, _ = await self._route.peers.call(node, request, payload, timeout_s=timeout_s)
                 return reply
         except TimeoutError:
-            raise DeadlineExceeded(f"node {node} is silent") from None
+            raise _silent(node) from None
         finally:
             self.asked = self._waiting = None
-
-    def buffer(self, length: int) -> memoryview:
-        """For the next window."""
-        offset, self._buffered = self._buffered, self._buffered + length
-        return self._peers.buffer_for(self.node, length, offset)
-
-    def leave(self) -> None:
-        """Whoever is `asked` counts as failed now."""
-        if self._waiting is not None:
-            self._waiting.reschedule(0.0)
-
-    @property
-    def is_full(self) -> bool:
-        """`put` would wait."""
-        return False
-
-    async def put(self, window: memoryview) -> None:
-        raise NotImplementedError
-
-    async def finish(self) -> bool:
-        """True once the shard is durable on `node`."""
-        raise NotImplementedError
-
-    async def close(self) -> None:
-        return None
-
-
-class OneShot(Sink):
-    """Keeps the whole small envelope, so that it can be offered to one node after the other."""
-
-    has_prefix = True
-
-    def __init__(
-        self, peers: Peers, placer: Placer, partition: int, fragment: FragmentId, header: bytes, length: int
-    ) -> None:
-        super().__init__(peers, placer, partition, fragment, header, length)
-        self._pieces: list[memoryview] = []
-
-    async def put(self, window: memoryview) -> None:
-        self._pieces.append(window)
-
-    async def finish(self) -> bool:
-        while self.node is not None:
-            try:
-                await self.offer(self.node)
-            except ObjstoreError as error:
-                self.error = error
-                self.node = self._placer.after_failure(self.node)
-            else:
-                return True
-        return False
-
-    async def offer(self, node: NodeId) -> None:
-        """Store the envelope on this node, or raise why not."""
-        envelope = self._pieces[0] if len(self._pieces) == 1 else b"".join(self._pieces)
-        assert len(envelope) == self._length
-        request = FragPut(self._partition, self._fragment.pack())
-        await self._ask(node, request, envelope, timeout_s=PUT_TIMEOUT_S)
-
-
-class Stream(Sink):
-    """Sends windows as they come; a node that fails is given up and the shard is rebuilt at the end."""
-
-    def __init__(
-        self, peers: Peers, placer: Placer, partition: int, fragment: FragmentId, header: bytes, length: int
-    ) -> None:
-        super().__init__(peers, placer, partition, fragment, header, length)
-        self._queue: asyncio.Queue[memoryview | None] = asyncio.Queue(WINDOWS_QUEUED)
-        self._stream: int | None = None
-        self._ended = False  # the last window has been taken from the queue
-        self._pump = asyncio.create_task(self._run())
-
-    async def put(self, window: memoryview) -> None:
-        await self._queue.put(window)
-
-    @property
-    def is_full(self) -> bool:
-        return self._queue.full()
-
-    async def finish(self) -> bool:
-        await self._queue.put(None)
-        return await self._pump
 
     async def _run(self) -> bool:
         try:
             await self._send_all()
         except ObjstoreError as error:
             self.error = error
-        else:
-            return True
-        self.gave_up = True
-        while not self._ended:
-            await self._next()  # given up: let the writer go on without this shard
-        return False
+        finally:
+            self.gave_up = not self._is_committed  # the writer goes on without this shard
+            self._queue = asyncio.Queue()
+            self._route.busy.end(self._fragment.shard)
+        return self._is_committed
 
     async def _next(self) -> memoryview | None:
         window = await self._queue.get()
-        self._ended = window is None
+        if not self._is_finishing:
+            self._route.busy.end(self._fragment.shard)
         return window
 
     async def _next_or_empty(self) -> memoryview | None:
@@ -174,7 +242,7 @@ class Stream(Sink):
             offset += len(window)
         assert offset == self._length
         await self._ask(self.node, FragCommit(self._stream), timeout_s=COMMIT_TIMEOUT_S)
-        self._stream = None
+        self._stream, self._is_committed = None, True
 
     async def _open_somewhere(self) -> None:
         """On the shard's own node or on a stand-in; raises why it could not be."""
@@ -186,22 +254,25 @@ class Stream(Sink):
                 return
             except ObjstoreError as error:
                 self.error = error
-                self.node = self._placer.after_failure(self.node)
+                self.node = self._route.placer.after_failure(self.node)
         raise self.error or QuorumLost("no node is left for this shard")
 
     async def _open(self, node: NodeId, timeout_s: float) -> int:
-        request = FragOpen(self._partition, self._fragment.pack(), self._length)
+        request = FragOpen(self._route.partition, self._fragment.pack(), self._length)
         reply = await self._ask(node, request, timeout_s=timeout_s)
         assert isinstance(reply, FragOpened), reply
         await self._ask(node, FragWrite(reply.stream, 0), self._header, timeout_s=timeout_s)
         return reply.stream
 
     async def close(self) -> None:
-        if not self._pump.done():
-            self._pump.cancel()
+        if self._pump.cancel():
             await asyncio.gather(self._pump, return_exceptions=True)
-        if self._stream is not None and self.node is not None and self._peers.is_up(self.node):
+        if self._stream is not None and self.node is not None and self._route.peers.is_up(self.node):
             try:
-                await self._peers.call(self.node, FragAbort(self._stream), timeout_s=OPEN_TIMEOUT_S)
+                await self._route.peers.call(self.node, FragAbort(self._stream), timeout_s=OPEN_TIMEOUT_S)
             except ObjstoreError:
                 return  # the node forgets the stream by itself
+
+
+def _silent(node: NodeId) -> DeadlineExceeded:
+    return DeadlineExceeded(f"node {node} is silent")

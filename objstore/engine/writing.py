@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
 from itertools import product
 from math import ceil, inf
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -27,7 +26,7 @@ from objstore.engine.exact import ExactReader
 from objstore.engine.peers import Peers
 from objstore.engine.placing import Placer
 from objstore.engine.rebuilding import Job, Rebuilder
-from objstore.engine.sinks import OPENING_S, PUT_TIMEOUT_S, OneShot, Sink, Stream
+from objstore.engine.sinks import OPENING_S, PUT_TIMEOUT_S, Busy, OneShot, Route, Sink, Stream
 from objstore.engine.types import Placed
 from objstore.model import limits
 from objstore.model.errors import DeadlineExceeded, InsufficientStorage, ObjstoreError, QuorumLost
@@ -38,8 +37,8 @@ from objstore.wire.messages import FragErase, Ping
 
 # Up to here an envelope is kept and sent whole, so that a handoff needs no rebuild: with k = 4, parts of 8 MiB.
 ONE_SHOT_BYTES_MAX = 2 * limits.MIB + 64 * limits.KIB
-INLINE_WORK_BYTES_MAX = 64 * limits.KIB  # below this a thread costs more than the hashing and coding itself
-ONE_THREAD_BYTES_MAX = limits.MIB  # below this a second one costs more than coding, a tenth of hashing, takes
+HASH_INLINE_BYTES_MAX = 64 * limits.KIB  # up to here a thread costs more than the hashing itself,
+CODE_INLINE_BYTES_MAX = {"isal": limits.MIB, "zfec": 64 * limits.KIB}  # ... or than coding
 WINDOW_BYTES = 4 * limits.MIB  # of the body that are coded and sent at once, in whole stripes
 WIDE_BYTES = 64 * limits.MIB  # the writes of a process share so much for wider windows, which take fewer messages,
 WIDE_S = 0.25  # ... as long as one passes in this time,
@@ -106,7 +105,6 @@ class BlobWriter:
             self._writing += 1
             try:
                 self._peers.need_room()
-                await writer.start()
                 for windows in writer.windows(lambda: WIDE_BYTES // self._writing):
                     await body.fill(windows.cells)
                     await writer.add(windows, update)
@@ -145,8 +143,13 @@ def _ignore(_data: Buffer) -> None:
     return None
 
 
+def _hash(cells: Iterable[Buffer], digest: Callable[[Buffer], object]) -> None:
+    for cell in cells:
+        digest(cell)
+
+
 class SegmentWriter:
-    """One segment on its way to its nodes: start, add all its windows in order, finish; close in any case."""
+    """One segment on its way to its nodes: add all its windows in order, and finish; close if any of it fails."""
 
     def __init__(self, peers: Peers, ref: BlobRef, segment: int, codec: Codec, label: BlobLabel) -> None:
         topology = peers.topology
@@ -175,20 +178,21 @@ class SegmentWriter:
         )
         self.shape: SegmentShape = shape_of(self._header)
         owners, handoff = topology.data_owners(self.partition), topology.handoff(self.partition)
-        self._placer = Placer(owners, handoff, peers.takes_data, peers.is_full)
-        if self._placer.owners_usable <= ref.k and sum(map(peers.takes_data, topology.node_ids)) <= ref.k:
+        placer = Placer(owners, handoff, peers.takes_data, peers.is_full)
+        if placer.owners_usable <= ref.k and sum(map(peers.takes_data, topology.node_ids)) <= ref.k:
             # So many do not die at once: more likely they cannot renew their leases.
-            self._placer = Placer(owners, handoff, peers.may_take_data, peers.is_full)
-        self._sinks: list[Sink] = []
+            placer = Placer(owners, handoff, peers.may_take_data, peers.is_full)
+        self._busy = Busy()
+        self._fragments = [FragmentId(ref.id, segment, shard) for shard in range(ref.k + ref.m)]
+        route = Route(peers, placer, self.partition, self._busy)
+        self._sinks = [self._sink(route, fragment) for fragment in self._fragments]
         self._adding: asyncio.Task[None] | None = None
+        self._hashing: asyncio.Future[None] | None = None
 
-    async def start(self) -> None:
-        for shard in range(self._ref.k + self._ref.m):
-            fragment = FragmentId(self._ref.id, self._segment, shard)
-            encoded = encode_header(replace(self._header, shard=shard))
-            length = len(encoded) + self.shape.body_length(shard)
-            kind = OneShot if length <= ONE_SHOT_BYTES_MAX else Stream
-            self._sinks.append(kind(self._peers, self._placer, self.partition, fragment, encoded, length))
+    def _sink(self, route: Route, fragment: FragmentId) -> Sink:
+        encoded = encode_header(replace(self._header, shard=fragment.shard))
+        length = len(encoded) + self.shape.body_length(fragment.shard)
+        return (OneShot if length <= ONE_SHOT_BYTES_MAX else Stream)(route, fragment, encoded, length)
 
     def windows(self, share: Callable[[], int]) -> Iterator[Outgoing]:
         """One after the other, to be filled with the body and added. `share`: of WIDE_BYTES, now."""
@@ -204,106 +208,84 @@ class SegmentWriter:
             width = max(WINDOW_BYTES, min(in_time, share(), shape.k * WIDE_SHARD_BYTES))
 
     async def add(self, windows: Outgoing, digest: Callable[[Buffer], object]) -> None:
-        """Hash, encode and queue what is in them. Returns while that is under way, once those before are queued.
+        """Hash, encode and queue what is in them. Returns while that is under way, once those before are through.
 
         QuorumLost when so few nodes are left that what they lack could not even be rebuilt, InsufficientStorage when
         it is for lack of room and too few are left to acknowledge: why take what cannot be stored?"""
         if self._adding is not None:
             await self._adding
-        left = sum(not sink.gave_up for sink in self._sinks)
+        if self._hashing is not None:
+            await self._hashing
+        left = [sink.gave_up for sink in self._sinks].count(False)
         if left < self._ref.k or (left == self._ref.k and self._lacks_room()):
             raise self._too_few(left)
-        self._adding = asyncio.create_task(self._process(windows, digest))
-
-    async def _process(self, windows: Outgoing, digest: Callable[[Buffer], object]) -> None:
-        def hash_all() -> None:
-            for cell in windows.cells:
-                digest(cell)
-
-        def fragment(shard: int) -> FragmentId:
-            return FragmentId(self._ref.id, self._segment, shard)
-
-        def hash_and_seal() -> None:
-            hash_all()
-            windows.seal(self._codec, fragment)
-
-        loop = asyncio.get_running_loop()
-        if windows.size <= INLINE_WORK_BYTES_MAX:
-            hash_and_seal()
-        elif windows.size <= ONE_THREAD_BYTES_MAX:
-            await loop.run_in_executor(None, hash_and_seal)
+        if windows.size <= HASH_INLINE_BYTES_MAX:
+            _hash(windows.cells, digest)
+        else:  # nodes need not wait for it
+            self._hashing = asyncio.get_running_loop().run_in_executor(None, _hash, windows.cells, digest)
+        if windows.is_last:
+            await self._queue(windows)
         else:
-            hashing = loop.run_in_executor(None, hash_all)
-            try:
-                await loop.run_in_executor(None, windows.seal, self._codec, fragment)
-            finally:
-                await hashing
-        slow: dict[asyncio.Task[None], Sink] = {}
-        try:
-            for sink, window in zip(self._sinks, windows.windows, strict=True):
-                if sink.is_full:
-                    slow[asyncio.create_task(sink.put(window))] = sink
-                else:
-                    await sink.put(window)
-            if slow:
-                await self._hurry(slow, inf)
-        finally:
-            for task in slow:
-                task.cancel()
+            self._adding = asyncio.create_task(self._queue(windows))
+
+    async def _queue(self, windows: Outgoing) -> None:
+        fragment = self._fragments.__getitem__
+        if windows.size <= CODE_INLINE_BYTES_MAX[self._codec.name]:
+            windows.seal(self._codec, fragment)
+        else:
+            await asyncio.get_running_loop().run_in_executor(None, windows.seal, self._codec, fragment)
+        for sink, window in zip(self._sinks, windows.windows, strict=True):
+            sink.put(window)
+        if self._busy.sinks:
+            await self._hurry(inf)
 
     async def finish(self, convoys: Convoys) -> list[int]:
         """Make every shard durable; returns those that could not be. Raises when fewer than k+1 are, and in time."""
-        if self._adding is not None:
-            await self._adding
         loop = asyncio.get_running_loop()
-        streams = any(isinstance(sink, Stream) for sink in self._sinks)  # those have taken their time already
+        streams = Stream in map(type, self._sinks)  # those have taken their time already
         deadline = loop.time() + (SECOND_CHANCE_S if streams else limits.OPERATION_TIMEOUT_S)
         with convoys if self.shape.length <= CONVOY_BYTES_MAX else nullcontext() as leaving:
             if leaving is not None:
                 await leaving
-            results = await self._finish_sinks(deadline)
-        absent = [shard for shard, done in enumerate(results) if not done]
+            absent = await self._finish_sinks(deadline)
         if absent:
             await self._second_chances(absent, deadline)
         if self._is_short(absent):
             raise self._too_few(len(self._sinks) - len(absent))
         used = [sink.node for shard, sink in enumerate(self._sinks) if shard not in absent]
         assert len(set(used)) == len(used) > self._ref.k, "INV-5: too few distinct nodes"
+        if self._hashing is not None:
+            await self._hashing
         return absent
 
-    async def _finish_sinks(self, deadline: float) -> list[bool]:
-        """Whether each shard is durable. From the deadline on nobody waits for stand-ins if they cannot save it."""
-        tasks = [asyncio.create_task(sink.finish()) for sink in self._sinks]
-        try:
-            await self._hurry(dict(zip(tasks, self._sinks, strict=True)), deadline)
-            if all([task.done() for task in tasks]):
-                return [task.result() for task in tasks]
-            lost = [
-                shard
-                for shard, (sink, task) in enumerate(zip(self._sinks, tasks, strict=True))
-                if (not task.result() if task.done() else sink.error is not None)
-            ]
+    async def _finish_sinks(self, deadline: float) -> list[int]:
+        """Shards that are not durable. From the deadline on nobody waits for stand-ins if they cannot save it."""
+        sinks, busy = self._sinks, self._busy.sinks
+        for sink in sinks:
+            sink.finish()
+        await self._hurry(deadline)
+        if busy:
+            lost = [shard for shard, sink in enumerate(sinks) if (sink.error if shard in busy else not sink.is_durable)]
             if not self._is_short(lost):
-                await asyncio.wait(tasks)
-            return [task.done() and task.result() for task in tasks]
-        finally:
-            if cut := [task for task in tasks if task.cancel()]:
-                await asyncio.gather(*cut, return_exceptions=True)
+                await self._busy.wait()
+            for shard in sorted(busy):
+                sinks[shard].stop()
+        return [shard for shard, sink in enumerate(sinks) if not sink.is_durable]
 
-    async def _hurry(self, waits: Mapping[asyncio.Task[Any], Sink], deadline: float) -> None:
-        """Returns when all have ended, or at the deadline.
+    async def _hurry(self, deadline: float) -> None:
+        """Returns when no sink is busy, or at the deadline.
 
         Where no more than m are left, and have taken twice as long as the others, their nodes may hang: those that do
         not say that they live are left, long before the time for a slow disk is over."""
-        loop = asyncio.get_running_loop()
+        loop, late = asyncio.get_running_loop(), self._busy.sinks
         began, pause_s, were_few = loop.time(), LATE_S, False
         while (left_s := deadline - loop.time()) > LEAST_S:
-            _, late = await asyncio.wait(waits, timeout=min(pause_s, left_s))
+            await self._busy.wait(min(pause_s, left_s))
             if not late:
                 return
             are_few = len(late) <= self._ref.m
             if are_few and were_few and deadline - loop.time() > SILENT_S:
-                asked = {sink.asked: sink for task, sink in waits.items() if task in late and sink.asked}
+                asked = {sink.asked: sink for shard, sink in enumerate(self._sinks) if shard in late and sink.asked}
                 patience_s = min(max(SILENT_S, pause_s), PROBE_S, deadline - loop.time())
                 answering = await self._answering(list(asked), patience_s)
                 for node, sink in asked.items():
@@ -417,8 +399,11 @@ class SegmentWriter:
 
     async def close(self) -> None:
         """Drop whatever is not durable; never raises for a node's failure."""
-        if self._adding is not None and not self._adding.done():
-            self._adding.cancel()
+        for sink in self._sinks:
+            sink.stop()
+        if self._hashing is not None:
+            self._hashing.cancel()
+        if self._adding is not None and self._adding.cancel():
             await asyncio.gather(self._adding, return_exceptions=True)
         for sink in self._sinks:
             await sink.close()

@@ -115,6 +115,7 @@ def test_a_slow_node_that_lives_keeps_its_shard(size: int) -> None:
 
                 return handle
 
+            del slow._quick[FragPut]
             for kind in (FragPut, FragCommit):
                 slow._handlers[kind] = slowly(slow._handlers[kind])
             stored = 0
@@ -191,20 +192,19 @@ def test_no_window_outlives_a_write_of_which_a_shard_was_refused(size: int, monk
         windows.append(weakref.ref(memory := array("B", bytes(length))))
         return memoryview(memory)
 
-    call = Peers.call
-
-    async def refusing(self: Peers, node: NodeId, request: Any, payload: Buffer = b"", **how: Any) -> Any:
-        if payload and isinstance(request, FragPut | FragWrite) and node == self.topology.node_ids[0]:
-            raise Overloaded("not now")
-        return await call(self, node, request, payload, **how)
+    async def refusing(request: Any, payload: Buffer) -> tuple[Reply, Payload]:
+        raise Overloaded("not now")
 
     monkeypatch.setattr(Peers, "buffer_for", buffer_for)
-    monkeypatch.setattr(Peers, "call", refusing)
 
     async def main() -> None:
         async with SimCluster(7, nodes=6, repairer_count=1) as sim:
             engine = sim.engines[0]
             await engine.create_bucket("b")
+            service = sim.machines[0].service
+            assert service is not None
+            del service._quick[FragPut]
+            service._handlers |= {FragPut: refusing, FragWrite: refusing}
             gc.disable()
             try:
                 info = await engine.put_object("b", "k", body(bytes(size)), size, {})
