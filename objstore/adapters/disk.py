@@ -219,28 +219,28 @@ def _say_not_direct(why: str) -> None:
 
 def _in_blocks(pieces: Sequence[Buffer]) -> list[memoryview]:
     """The same bytes and zeros behind, in whole blocks at the borders of pages. What lies so already is not copied."""
-    blocks: list[memoryview] = []
+    kept: list[tuple[int, memoryview]] = []  # each behind so many of the loose bytes
     loose: list[Buffer] = []
+    length = 0  # of those
     for piece in pieces:
-        head = -sum(map(len, loose)) % BLOCK  # of it, in the block that those before have begun
+        head = -length % BLOCK  # of it, in the block that those before have begun
         end = head + (len(piece) - head) // BLOCK * BLOCK
-        if not isinstance(piece, memoryview) or piece.readonly or end <= head or (address_of(piece) + head) % BLOCK:
+        if end <= head or not isinstance(piece, memoryview) or piece.readonly or (address_of(piece) + head) % BLOCK:
             loose.append(piece)
+            length += len(piece)
         else:
-            blocks += [*_copied([*loose, piece[:head]]), piece[head:end]]
-            loose = [piece[end:]]
-    return blocks + _copied(loose)
-
-
-def _copied(pieces: Sequence[Buffer]) -> list[memoryview]:
-    length = sum(map(len, pieces))
-    if not length:
-        return []
-    blocks, at = aligned_buffer(padded(length), BLOCK), 0
-    for piece in (*pieces, bytes(-length % BLOCK)):
-        blocks[at : at + len(piece)] = piece
-        at += len(piece)
-    return [blocks]
+            kept.append((length + head, piece[head:end]))
+            loose += piece[:head], piece[end:]
+            length += len(piece) - end + head
+    copied, at = aligned_buffer(padded(length), BLOCK), 0
+    for piece in (*loose, bytes(-length % BLOCK)):
+        copied[at : (at := at + len(piece))] = piece
+    blocks: list[memoryview] = []
+    at = 0
+    for behind, piece in kept:
+        blocks += copied[at:behind], piece
+        at = behind
+    return list(filter(None, [*blocks, copied[at:]]))
 
 
 class LocalDisk:

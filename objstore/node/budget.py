@@ -29,10 +29,9 @@ class PayloadBudget:
     def has_room(self, count: int) -> bool:
         return not self._waiting and count <= self._free
 
-    def hold_until(self, done: asyncio.Future[None], count: int) -> None:
-        """Only where there is room for it."""
+    def take(self, count: int) -> None:
+        """Only where there is room for it; until `give_back`."""
         self._free -= count
-        done.add_done_callback(lambda _: self._give_back(count))
 
     @asynccontextmanager
     async def hold(self, count: int) -> AsyncIterator[None]:
@@ -44,7 +43,7 @@ class PayloadBudget:
         try:
             yield
         finally:
-            self._give_back(count)
+            self.give_back(count)
 
     async def _wait(self, count: int) -> None:
         if len(self._waiting) >= self._waiting_max:
@@ -55,10 +54,10 @@ class PayloadBudget:
             await turn
         except asyncio.CancelledError:
             if turn.done() and not turn.cancelled():
-                self._give_back(count)  # it had just become our turn
+                self.give_back(count)  # it had just become our turn
             raise
 
-    def _give_back(self, count: int) -> None:
+    def give_back(self, count: int) -> None:
         self._free += count
         while self._waiting:
             turn, wanted = self._waiting[0]

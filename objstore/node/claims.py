@@ -10,11 +10,13 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+_Busy = dict[bytes, asyncio.Event | None]  # by name: that it is free again, once somebody waits for that
+
 
 class Claim:
     __slots__ = ("_busy", "_handed_over", "_names")
 
-    def __init__(self, busy: dict[bytes, asyncio.Future[None]]) -> None:
+    def __init__(self, busy: _Busy) -> None:
         self._busy = busy
         self._names: list[bytes] = []
         self._handed_over = False
@@ -22,13 +24,14 @@ class Claim:
     async def take(self, names: Sequence[bytes]) -> None:
         """`names` ascending, so that two claims on several fragments never wait for each other."""
         for name in names:
-            while (turn := self._busy.get(name)) is not None:
-                await asyncio.wait([turn])
+            while name in self._busy:
+                freed = self._busy[name] = self._busy[name] or asyncio.Event()
+                await freed.wait()
             self.take_free(name)
 
     def take_free(self, name: bytes) -> None:
         """One that nobody has."""
-        self._busy[name] = asyncio.get_running_loop().create_future()
+        self._busy[name] = None
         self._names.append(name)
 
     def hand_over(self) -> None:
@@ -37,7 +40,8 @@ class Claim:
 
     def release(self) -> None:
         for name in self._names:
-            self._busy.pop(name).set_result(None)
+            if (freed := self._busy.pop(name)) is not None:
+                freed.set()
         self._names.clear()
 
     def leave(self) -> None:
@@ -47,7 +51,7 @@ class Claim:
 
 class Claims:
     def __init__(self) -> None:
-        self._busy: dict[bytes, asyncio.Future[None]] = {}
+        self._busy: _Busy = {}
 
     def is_busy(self, name: bytes) -> bool:
         return name in self._busy

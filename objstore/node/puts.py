@@ -8,6 +8,7 @@ the copy that is here.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import msgspec
 
@@ -23,6 +24,7 @@ from objstore.wire.messages import FragPut, Ok, Reply
 SMALL_BYTES_MAX = 2 * limits.MIB  # up to here whoever commits writes too: a thread of its own costs more
 
 _Answer = tuple[Reply, Buffer]
+_STORED: _Answer = Ok(), b""
 
 
 class _Arrival(msgspec.Struct, frozen=True):
@@ -41,6 +43,7 @@ class _Arrival(msgspec.Struct, frozen=True):
 class Puts:
     def __init__(self, store: FragmentStore) -> None:
         self._store = store
+        self.begun = 0  # by `begin`, and not ended yet
 
     def begin(self, request: FragPut, payload: Buffer) -> Later | None:
         """None: it is for `put`."""
@@ -55,8 +58,14 @@ class Puts:
             done = self._add(arrival, NOTHING, claim)
         finally:
             claim.leave()
-        store.budget.hold_until(done, length)
-        return Later(done, (Ok(), b""))
+        store.budget.take(length)
+        self.begun += 1
+        done.add_done_callback(partial(self._ended, length))
+        return Later(done, _STORED)
+
+    def _ended(self, length: int, done: asyncio.Future[None]) -> None:
+        self._store.budget.give_back(length)
+        self.begun -= 1
 
     async def put(self, request: FragPut, payload: Buffer) -> _Answer:
         store, length = self._store, len(payload)
@@ -69,7 +78,7 @@ class Puts:
                 await self._add(arrival, before, claim)
             else:
                 await self._add_large(arrival, before, claim)
-        return Ok(), b""
+        return _STORED
 
     def _look_at(self, request: FragPut, payload: Buffer) -> _Arrival:
         self._store.check_partition(request.partition, request.fragment)

@@ -25,6 +25,7 @@ SEAL_BYTES = 8
 _SUM = b"sum"
 _MASK = (1 << 64) - 1
 _PAGE = 1024
+_BEHIND_ALL = b"\xff" * 64
 _ABSENT_MAX = 16384  # as many new rows may wait for a commit
 
 
@@ -44,11 +45,20 @@ class SealedKV:
         # Keys of `counted` that were found absent since the last commit: the next one need not look for them again. Who
         # adds one took the set before he read, so what is read beside a commit is in the set that goes away with it.
         self._absent: set[tuple[str, bytes]] = set()
+        # No key of these tables is higher, not even during a commit. Ids of fragments and their places rise with time,
+        # so most that are new need no search.
+        self._tops: dict[str, bytes] = {}
+        for table in counted:
+            top = max([key for key, _ in self._near(table, _BEHIND_ALL)], default=b"")
+            if top < _BEHIND_ALL:
+                self._tops[table] = top
         raw = self.get(TABLE, _SUM)
         self._sum = int.from_bytes(raw or b"", "big")
 
     def get(self, table: str, key: bytes) -> bytes | None:
         absent = self._absent
+        if key > self._tops.get(table, key) and not self._damage:
+            return None
         rows = self._near(table, key)
         if rows and rows[0][0] == key:
             return rows[0][1][:-SEAL_BYTES]
@@ -106,20 +116,26 @@ class SealedKV:
         self._refuse()
         total = self._sum
         weights: dict[tuple[str, bytes], int] = {}  # of rows as this commit leaves them
+        tops = dict(self._tops)
         sealed: list[Write] = []
         for table, key, value in writes:
-            row = None if value is None else value + _seal(table, key, value)
-            sealed.append((table, key, row))
+            weight = 0 if value is None else _weight(table, key, value)
+            sealed.append((table, key, None if value is None else value + weight.to_bytes(SEAL_BYTES)))
             if table in self._counted:
-                before = weights.get((table, key))
+                at = table, key
+                before = weights.get(at)
                 if before is None:
-                    before = self._weight(table, key)
-                weights[table, key] = 0 if row is None else _weight_of(row)
-                total += weights[table, key] - before
+                    old = None if at in self._absent else self.get(table, key)
+                    before = 0 if old is None else _weight(table, key, old)
+                weights[at] = weight
+                total += weight - before
+                if key > tops.get(table, key):
+                    tops[table] = key
+        self._tops = tops
         total &= _MASK
         if weights:
             value = total.to_bytes(8, "big")
-            sealed.append((TABLE, _SUM, value + _seal(TABLE, _SUM, value)))
+            sealed.append((TABLE, _SUM, value + _weight(TABLE, _SUM, value).to_bytes(SEAL_BYTES)))
         try:
             self._kv.commit(sealed)
         except DamagedKV as damage:
@@ -162,12 +178,6 @@ class SealedKV:
         except DamagedKV as damage:
             raise self._damaged(damage) from None
 
-    def _weight(self, table: str, key: bytes) -> int:
-        if (table, key) in self._absent:
-            return 0
-        value = self.get(table, key)
-        return 0 if value is None else _weight_of(_seal(table, key, value))
-
     def _refuse(self) -> None:
         if self._damage:
             raise DamagedKV(self._damage)
@@ -183,7 +193,7 @@ def _verify(table: str, rows: Rows) -> None:
     """Raises DamagedKV when a seal is not that of its row."""
     seed, digest, number = _seed(table), xxhash.xxh3_64_digest, xxhash.xxh3_64_intdigest
     for key, raw in rows:
-        if raw[-SEAL_BYTES:] != digest(raw[:-SEAL_BYTES], number(key, seed)):  # `_seal`, without a call for each
+        if raw[-SEAL_BYTES:] != digest(raw[:-SEAL_BYTES], number(key, seed)):  # `_weight`, without a call for each
             raise DamagedKV(f"a row of {table} is not what was written (key {key[:64].hex()})")
 
 
@@ -192,8 +202,9 @@ def _cut(rows: Rows) -> Rows:
     return [(key, raw[:-SEAL_BYTES]) for key, raw in rows]
 
 
-def _seal(table: str, key: bytes, value: bytes) -> bytes:
-    return xxhash.xxh3_64_digest(value, seed=xxhash.xxh3_64_intdigest(key, seed=_seed(table)))
+def _weight(table: str, key: bytes, value: bytes) -> int:
+    """The seal of a row, as a number."""
+    return xxhash.xxh3_64_intdigest(value, xxhash.xxh3_64_intdigest(key, _seed(table)))
 
 
 @cache

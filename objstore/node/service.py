@@ -208,7 +208,7 @@ class NodeService:
         self._quarantine = quarantine
         self._newest_map = newest_map
         self._has_share = has_share
-        self._incoming = 0  # fragments on their way in
+        self._incoming = 0  # fragments on their way in, with a task each
         self.coordinator_away_ms: Callable[[], int] = lambda: 0  # set by whoever follows it for this node
         self._boot = boot
         self._demand = parts.demand
@@ -328,14 +328,7 @@ class NodeService:
 
     def _take_small(self, request: msg.FragPut, payload: Buffer) -> Later | None:
         self._need_share()
-        begun = self._puts.begin(request, payload)
-        if begun is not None:
-            self._incoming += 1
-            begun.done.add_done_callback(self._took_small)
-        return begun
-
-    def _took_small(self, done: asyncio.Future[None]) -> None:
-        self._incoming -= 1
+        return self._puts.begin(request, payload)
 
     def _need_share(self) -> None:
         """Fragments come only to who has a share: one that was drained stays empty, whatever an old map says to a
@@ -383,7 +376,7 @@ class NodeService:
             data_changes=self._fragments.changes.counts.tolist() if changes else [],
             meta_changes=self._registers.totals.changes.tolist() if changes else [],
             client_calls=self._demand.calls,
-            closed=not self._has_share() and not self._incoming,
+            closed=not self._has_share() and not self._incoming and not self._puts.begun,
             mark=self._registers.changed.mark if changes else 0,
         )
 

@@ -135,6 +135,7 @@ class Watched(SimKV):
 def test_what_was_found_absent_is_not_looked_for_again_by_the_next_commit() -> None:
     raw = Watched()
     kv = SealedKV(raw, COUNTED)
+    kv.commit([("a", b"z", b"")])
     for value in (b"first", b"second"):
         kv.get("a", b"k")
         raw.looks.clear()
@@ -146,10 +147,31 @@ def test_what_was_found_absent_is_not_looked_for_again_by_the_next_commit() -> N
 def test_what_was_found_absent_beside_a_commit_may_have_come_with_it() -> None:
     raw = Watched()
     kv = SealedKV(raw, COUNTED)
+    kv.commit([("a", b"z", b"")])
     raw.after_look = lambda: kv.commit([("a", b"k", b"first")])
     assert kv.get("a", b"k") is None
     kv.commit([("a", b"k", b"second")])
     SealedKV(raw, COUNTED).check()
+
+
+def test_what_lies_behind_all_rows_is_not_looked_for() -> None:
+    raw = Watched()
+    SealedKV(raw, COUNTED).commit([("a", b"k", b"old")])
+    kv = SealedKV(raw, COUNTED)
+    raw.looks.clear()
+    assert kv.get("a", b"l") is None
+    kv.commit([("a", b"m", b"new"), ("a", b"l", b"new")])
+    assert not raw.looks
+    assert [kv.get("a", key) for key in (b"k", b"l", b"m", b"n")] == [b"old", b"new", b"new", None]
+    assert raw.looks == [b"k", b"l", b"m"]
+    kv.check()
+
+
+def test_no_key_is_too_high_to_be_found_after_a_start() -> None:
+    raw, keys = SimKV(TABLES), [b"\xff" * length for length in (63, 64, 65, 511)]
+    for key in keys:
+        SealedKV(raw, COUNTED).commit([("a", key, b"v")])
+        assert SealedKV(raw, COUNTED).get("a", key) == b"v"
 
 
 WRITES = st.lists(
