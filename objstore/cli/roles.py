@@ -119,6 +119,7 @@ async def node(context: Context) -> AsyncIterator[str]:
 
 async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: LocalDisk) -> str:
     from objstore.adapters.boards import offered
+    from objstore.adapters.process import starved_s
     from objstore.cli.store import open_store
     from objstore.node.pace import QUICK_S
     from objstore.node.quarantine import DAY_S, Bounds
@@ -145,6 +146,7 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
         thresholds=Thresholds(section.nearfull / 100, section.full / 100, section.backfill_full / 100),
         scrub_rate=section.scrub,
         quick_s=QUICK_S,
+        starved_s=partial(starved_s, os.getpid()),
         partition_bits=context.config.cluster.partition_bits,
         on_fatal=context.fail,
         newest_map=lambda: directory.raw_map,

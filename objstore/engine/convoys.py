@@ -11,20 +11,12 @@ what becomes of a write.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
+
+from objstore.model.cores import Cores, Starved
 
 WAITING_TIMES: Final = 4  # as many as are under way: then they leave
 WAIT_S_MAX: Final = 0.1  # those under way may be waiting for a node that hangs
-STARVED_SHARE: Final = 0.1  # of the time without a core: from there on they are short
-LOOK_S: Final = 0.25
-
-Starved: TypeAlias = Callable[[], float]
-"""Seconds, so far, in which this process could have run but others had all cores."""
-
-
-def never_starved() -> float:
-    return 0.0
 
 
 class Convoys:
@@ -34,18 +26,18 @@ class Convoys:
 
     def __init__(self, few: int, starved_s: Starved) -> None:
         self._few = few
-        self._starved_s = starved_s
+        self._cores = Cores(starved_s)
         self._writes = 0  # those that wait too
         self._waiting: list[asyncio.Future[None]] = []
         self._timer: asyncio.TimerHandle | None = None
-        self._looked_at, self._starved_then = float("-inf"), 0.0
-        self._is_short = False
 
     def __enter__(self) -> asyncio.Future[None] | None:
         self._writes += 1
-        if self._writes <= self._few or not self._lacks_cores():
+        if self._writes <= self._few:
             return None
         loop = asyncio.get_running_loop()
+        if not self._cores.are_short(loop.time()):
+            return None
         if self._timer is None:
             self._timer = loop.call_later(WAIT_S_MAX, self._leave)
         self._waiting.append(loop.create_future())
@@ -65,11 +57,3 @@ class Convoys:
         for one in waiting:
             if not one.done():
                 one.set_result(None)
-
-    def _lacks_cores(self) -> bool:
-        now = asyncio.get_running_loop().time()
-        if now - self._looked_at >= LOOK_S:
-            starved_s = self._starved_s()
-            self._is_short = starved_s - self._starved_then > STARVED_SHARE * (now - self._looked_at)
-            self._looked_at, self._starved_then = now, starved_s
-        return self._is_short

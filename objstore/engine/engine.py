@@ -12,7 +12,6 @@ from typing import cast
 from objstore.engine.adopting import Adoption
 from objstore.engine.append import Appends
 from objstore.engine.buckets import Buckets
-from objstore.engine.convoys import Starved, never_starved
 from objstore.engine.lists import Lists
 from objstore.engine.metering import Guarded, Metered
 from objstore.engine.moving import ObjectKeys
@@ -26,6 +25,7 @@ from objstore.engine.registers import Registers
 from objstore.engine.renaming import Renames
 from objstore.engine.watching import Watching
 from objstore.engine.writing import BlobWriter
+from objstore.model.cores import Starved, never_starved
 from objstore.model.records import RegisterKey
 from objstore.ports import Boards, Clock, Random
 

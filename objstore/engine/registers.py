@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeAlias
 
 from objstore.engine.batching import AcceptBatches, ReadBatches
-from objstore.engine.convoys import Convoys, Starved, never_starved
+from objstore.engine.convoys import Convoys
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
 from objstore.engine.peers import Peers, ToldBy
@@ -21,6 +21,7 @@ from objstore.engine.reserving import Reservations
 from objstore.engine.vouching import Vouching
 from objstore.model import limits
 from objstore.model.clock import ZERO, Ballot, BallotClock
+from objstore.model.cores import Starved, never_starved
 from objstore.model.errors import GivenUp, InsufficientStorage, ObjstoreError, QuorumLost
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space, Value

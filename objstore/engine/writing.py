@@ -21,7 +21,7 @@ from objstore.codec.envelope import EnvelopeHeader, encode_header, shape_of
 from objstore.codec.erasure import Codec, get_codec
 from objstore.codec.stripes import SegmentShape
 from objstore.codec.windows import Outgoing
-from objstore.engine.convoys import Convoys, Starved, never_starved
+from objstore.engine.convoys import Convoys
 from objstore.engine.exact import ExactReader
 from objstore.engine.peers import Peers
 from objstore.engine.placing import Placer
@@ -29,6 +29,7 @@ from objstore.engine.rebuilding import Job, Rebuilder
 from objstore.engine.sinks import OPENING_S, PUT_TIMEOUT_S, Busy, OneShot, Route, Sink, Stream
 from objstore.engine.types import Placed
 from objstore.model import limits
+from objstore.model.cores import Starved, never_starved
 from objstore.model.errors import DeadlineExceeded, InsufficientStorage, ObjstoreError, QuorumLost
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId

@@ -116,7 +116,7 @@ class GroupCommit:
         self._volumes = volumes
         self._journal = journal
         self._on_fatal = on_fatal
-        self._pace = pace
+        self.pace = pace
         self._queue: deque[_Entry] = deque()
         self._queued_bytes = 0
         self._batch: deque[_Entry] = deque()  # taken from the queue, not settled yet
@@ -280,7 +280,7 @@ class GroupCommit:
     def _begin_now(self) -> None:
         self._begin = None
         try:
-            while self._queue and self._pace.is_quick and self._may_wait(self._queue) and self._is_small(self._queue):
+            while self._queue and self.pace.is_quick and self._may_wait(self._queue) and self._is_small(self._queue):
                 self._take()
                 self._commit_inline()
         except Exception as error:  # noqa: BLE001  it is logged there
@@ -345,13 +345,13 @@ class GroupCommit:
         self._settle_batch(stored, loop.time(), loop.time() - began)
 
     def _commit_inline(self) -> None:
-        began = self._pace.now()
+        began = self.pace.now()
         try:
             stored = self._storing()()
         except OSError as error:
             self._fail_all(self.failed(error))
             return
-        self._settle_batch(stored, asyncio.get_running_loop().time(), self._pace.now() - began)
+        self._settle_batch(stored, asyncio.get_running_loop().time(), self.pace.now() - began)
 
     def _settle_batch(self, stored: _Stored, now: float, seconds: float) -> None:
         self.batches += 1
@@ -398,7 +398,7 @@ class GroupCommit:
         timed: bool,
     ) -> _Stored:
         """Blocking."""
-        began = self._pace.now()
+        began = self.pace.now()
         journal = self._journal
         full: dict[int, OSError] = {}
         for number, sync in syncers.items():
@@ -431,7 +431,7 @@ class GroupCommit:
             journal.append(appended)
             if waits:
                 if timed:
-                    self._pace.note(began)
+                    self.pace.note(began)
                 return _Stored(full, appended, indexed, writes)
             self._kv.commit([*ahead, *writes, appended.row, *([] if journal.may_lead else [journal.ahead_row()])])
             journal.may_lead = True

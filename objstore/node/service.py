@@ -18,6 +18,7 @@ import msgspec
 
 from objstore.model import limits
 from objstore.model.cluster import Level
+from objstore.model.cores import Starved, never_starved
 from objstore.model.errors import Fatal, InvalidRequest, ObjstoreError, StaleEpoch, Unreachable
 from objstore.model.histogram import Histogram
 from objstore.model.ids import NodeId
@@ -53,12 +54,8 @@ TICK_S = 10.0
 RECORD_FILES_MIN = 32  # files of the record journal that a node has room for
 
 INCOMING = (msg.FragPut, msg.FragOpen, msg.FragCommit)
-CLIENT_CALLS = frozenset(
-    (
-        msg.RegRead, msg.RegReads, msg.RegChanges, msg.RegPrepare, msg.RegAccept, msg.RegAccepts,
-        msg.FragRead, msg.FragPut, msg.FragOpen,
-    )
-)  # fmt: skip
+READS = frozenset((msg.RegRead, msg.RegReads, msg.FragRead))
+CLIENT_CALLS = READS | {msg.RegChanges, msg.RegPrepare, msg.RegAccept, msg.RegAccepts, msg.FragPut, msg.FragOpen}
 """What operations of clients consist of, unless it is backfill."""
 
 _Quick: TypeAlias = Callable[[Any, Buffer], "tuple[Reply, Payload] | Later | None"]
@@ -83,13 +80,14 @@ async def open_node(
     thresholds: Thresholds | None = None,
     scrub_rate: int = 0,
     quick_s: float = 0.0,
+    starved_s: Starved = never_starved,
     on_fatal: Callable[[Fatal], None] = lambda fatal: None,
     newest_map: Callable[[], bytes] = bytes,
     has_share: Callable[[NodeId], bool] = lambda node: True,
 ) -> NodeService:
     """Start on a data folder: recover, or begin. `raw` must have TABLES. Raises Fatal when the folder is not ours.
     scrub_rate: bytes per second that are read back to find rot; 0 = none.
-    quick_s: how long blocking work may usually take that is done on the event loop (`objstore.node.pace`).
+    quick_s, starved_s: which blocking work is done on the event loop (`objstore.node.pace`).
     newest_map: the encoded cluster map as far as this process knows it, for those who ask; b"" = none.
     has_share: whether that map gives this node a share of the data.
 
@@ -115,7 +113,7 @@ async def open_node(
         begun = partial(Journal, file_bytes=file_bytes, reserve_bytes=reserve_bytes)
         records = begun(disk, cluster_id, found.node_id, partial(random.bytes, SALT_BYTES))
         volumes = Volumes(disk, volume_bytes=volume_bytes)
-        commits = GroupCommit(kv, volumes, records, ending, Pace(quick_s, clock.monotonic))
+        commits = GroupCommit(kv, volumes, records, ending, Pace(quick_s, clock.monotonic, starved_s))
         room = Room(capacity_bytes, reserve_bytes, thresholds or Thresholds())
         life = int.from_bytes(random.bytes(7), "big")
         return recover_parts(found, disk, kv, clock, records, volumes, commits, room, quick_s, life)
@@ -317,6 +315,8 @@ class NodeService:
     def _count(self, request: Request) -> None:
         if type(request) in CLIENT_CALLS and not getattr(request, "backfill", False):
             self._demand.calls += 1
+            if type(request) in READS:
+                self._commits.pace.note_reader()
 
     async def _take_in(self, handler: _Handler, request: Request, payload: Buffer) -> tuple[Reply, Payload]:
         self._need_share()

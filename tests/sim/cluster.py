@@ -21,10 +21,10 @@ from objstore.cluster.directory import Directory
 from objstore.cluster.embedded import CoordinatorService, RemoteCoordinator, open_coordinator
 from objstore.cluster.lease import Heartbeat
 from objstore.cluster.port import MAP_KEY, SURVEY_KEY
-from objstore.engine.convoys import never_starved
 from objstore.engine.engine import Engine
 from objstore.engine.peers import Peers
 from objstore.model.cluster import ErasureCode, NodeLease, decode_map, encode_lease
+from objstore.model.cores import never_starved
 from objstore.model.errors import Fatal, Unavailable
 from objstore.model.survey import Survey, decode_survey
 from objstore.node import damage, index

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from objstore.engine.convoys import LOOK_S, STARVED_SHARE, WAIT_S_MAX, Convoys
+from objstore.engine.convoys import WAIT_S_MAX, Convoys
+from objstore.model.cores import LOOK_S, STARVED_SHARE
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.rig import body

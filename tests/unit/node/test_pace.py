@@ -7,7 +7,8 @@ import threading
 
 import pytest
 
-from objstore.node.pace import Pace
+from objstore.model.cores import LOOK_S
+from objstore.node.pace import READER_S, STARVED_TIMES, Pace
 
 
 class Watch:
@@ -40,6 +41,25 @@ def test_quick_work_stays_on_the_loop_and_slow_work_has_a_thread_until_it_is_qui
         assert not later[0] and later[-1] and later == sorted(later)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("times", "starved_share", "is_quick"), [(2, 0.0, False), (2, 0.5, True), (STARVED_TIMES + 1, 0.5, False)]
+)
+def test_more_is_put_up_with_while_cores_are_short_and_nobody_reads(
+    times: int, starved_share: float, is_quick: bool
+) -> None:
+    watch = Watch()
+    pace = Pace(0.003, watch, lambda: starved_share * watch.now)
+    for _ in range(50):
+        pace.timed(watch.work, times * 0.003)
+    assert not pace.is_quick, "nothing is known of the cores yet"
+    watch.work(2 * LOOK_S)
+    assert pace.is_quick == is_quick
+    pace.note_reader()
+    assert not pace.is_quick
+    watch.work(2 * READER_S)
+    assert pace.is_quick == is_quick
 
 
 def test_without_a_limit_everything_has_a_thread() -> None:
