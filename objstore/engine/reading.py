@@ -9,19 +9,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from itertools import pairwise
+from functools import partial
 
-from objstore.codec.envelope import CHECKSUM, open_cell
 from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import SegmentShape, pad
+from objstore.codec.windows import open_window, window_length
 from objstore.engine.cache import KEEP_S, Batch, BlobCache, cut
 from objstore.engine.peers import Peers
+from objstore.engine.tasks import Bell
 from objstore.model import limits
 from objstore.model.errors import Corrupt, ObjstoreError, QuorumLost
 from objstore.model.ids import NodeId
 from objstore.model.manifest import BlobRef, FragmentId, segment_ranges
 from objstore.ports import Buffer
-from objstore.wire.messages import FragLocate, FragLocated, FragRead, FragVerify
+from objstore.wire.messages import FragLocate, FragLocated, FragRead, FragVerify, Reply
 
 BATCH_BYTES = 4 * limits.MIB  # of object data fetched at once per read; the next batch is fetched meanwhile
 HEDGE_S = 0.15  # a shard later than this gets company from a parity shard
@@ -189,98 +190,45 @@ class SegmentSource:
 
     async def _gather(self, wanted: Sequence[int], first: int, last: int) -> dict[int, list[memoryview]]:
         """Cells of stripes first..last of the wanted shards, or of any k shards when some cannot be had."""
-        k = self.ref.k
-        got: dict[int, list[memoryview]] = {}
-        pending: dict[asyncio.Task[list[memoryview]], int] = {}
-        tried: set[int] = set()
-
-        def launch(shard: int) -> None:
-            tried.add(shard)
-            pending[asyncio.create_task(self._fetch(shard, first, last))] = shard
-
-        def spares() -> list[int]:
-            left = [s for s in range(k + self.ref.m) if s not in tried and self._candidates(s)]
-            return sorted(left, key=lambda s: not self._peers.is_up(self._candidates(s)[0]))
-
-        def satisfied() -> bool:
-            return len(got) >= k or all(shard in got for shard in wanted)
-
-        def launch_spares(count: int) -> int:
-            chosen = spares()[: max(0, count)]
-            for shard in chosen:
-                launch(shard)
-            return count - len(chosen)
-
-        alive = [s for s in wanted if any(self._peers.is_up(node) for node in self._candidates(s))]
-        degraded = len(alive) < len(wanted)
-        looks = 0
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + limits.OPERATION_TIMEOUT_S
-        for shard in alive:
-            launch(shard)
-        if degraded:
-            launch_spares(k - len(pending))
+        k, loop = self.ref.k, asyncio.get_running_loop()
+        asking = _Asking(self, self._peers, wanted, first, last)
+        got, pending = asking.got, asking.pending
+        looks, deadline = 0, loop.time() + limits.OPERATION_TIMEOUT_S
         try:
-            while not satisfied():
-                late = False
-                if pending:
-                    done, _ = await asyncio.wait(pending, timeout=HEDGE_S, return_when=asyncio.FIRST_COMPLETED)
-                    late = not done
-                    for task in done:
-                        shard = pending.pop(task)
-                        cells = task.result()
-                        if cells:
-                            got[shard] = cells
-                        else:
-                            degraded = True
-                if satisfied() or not (late or degraded or not pending):
+            for shard in wanted:
+                if any(map(self._peers.is_up, self.candidates(shard))):
+                    asking.launch(shard)
+                else:
+                    asking.is_degraded = True
+            if asking.is_degraded:
+                asking.launch_spares(k - len(pending))
+            while not asking.has_enough:
+                late = await asking.wait(HEDGE_S) if pending else False
+                if asking.has_enough or not (late or asking.is_degraded or not pending):
                     continue
-                short = launch_spares(k - len(got) - (0 if late else len(pending)))
+                short = asking.launch_spares(k - len(got) - (0 if late else len(pending)))
                 if short > 0 and looks < LOOKS_MAX and loop.time() < deadline:
                     # shards are not where they should be, or are on the move: ask everybody, then again
                     if looks:
                         await asyncio.sleep(LOOK_AGAIN_S * looks)
                     await self._locate_all(everybody=looks > 0)
                     looks += 1
-                    tried = {*got, *pending.values()}
+                    asking.tried = {*got, *pending}
                 elif not pending:
                     raise QuorumLost(self._why_unreadable(got))
         finally:
-            for task in pending:
-                task.cancel()
-            await asyncio.gather(*pending, return_exceptions=True)
+            pending.clear()
         return got
 
-    def _candidates(self, shard: int) -> list[NodeId]:
+    def candidates(self, shard: int) -> list[NodeId]:
+        """Who may have it."""
         return [node for node in self._holders.get(shard, ()) if (shard, node) not in self._failed]
 
-    async def _fetch(self, shard: int, first: int, last: int) -> list[memoryview]:
-        """Verified cells of one shard, or [] when no known holder has them."""
-        for node in self._peers.up_first(self._candidates(shard)):
-            try:
-                return await self._fetch_from(node, shard, first, last)
-            except Corrupt:
-                self._reader.report_corrupt(node, FragmentId(self.ref.id, self.segment, shard))
-                self._corrupt.add((shard, node))
-                self._failed.add((shard, node))
-            except ObjstoreError:
-                self._failed.add((shard, node))
-        return []
-
-    async def _fetch_from(self, node: NodeId, shard: int, first: int, last: int) -> list[memoryview]:
-        shape = self.shape
-        fragment = FragmentId(self.ref.id, self.segment, shard)
-        edges = [shape.cell_offset(stripe) for stripe in range(first, last + 1)]
-        edges.append(shape.cell_offset(last) + shape.cell_length(shard, last) + CHECKSUM)
-        request = FragRead(fragment.pack(), edges[0], edges[-1] - edges[0])
-        _, payload = await self._peers.call(node, request, timeout_s=READ_TIMEOUT_S)
-        if len(payload) != edges[-1] - edges[0]:
-            raise Corrupt(f"node {node} sent {len(payload)} bytes of fragment {fragment}, not {edges[-1] - edges[0]}")
-        body = memoryview(payload)
-        return [
-            open_cell(fragment, first + i, body[start - edges[0] : stop - edges[0]])
-            for i, (start, stop) in enumerate(pairwise(edges))
-        ]
+    def note_failure(self, shard: int, node: NodeId, error: ObjstoreError) -> None:
+        self._failed.add((shard, node))
+        if isinstance(error, Corrupt):
+            self._reader.report_corrupt(node, FragmentId(self.ref.id, self.segment, shard))
+            self._corrupt.add((shard, node))
 
     async def _locate_all(self, *, everybody: bool) -> None:
         """Ask every node that has a lease which shards it has, or really every member: what this process knows of
@@ -311,3 +259,80 @@ class SegmentSource:
             f"segment {self.segment} of blob {ref.id.hex()}: {len(got)} of {ref.k + ref.m} shards are readable now, "
             f"{ref.k} are needed; bring nodes back (objstore status)"
         )
+
+
+class _Asking:
+    """Cells of stripes first..last, shard by shard as they come. Answers are verified where they arrive, in no task."""
+
+    def __init__(self, source: SegmentSource, peers: Peers, wanted: Sequence[int], first: int, last: int) -> None:
+        self._source = source
+        self._peers = peers
+        self._wanted = frozenset(wanted)
+        self._stripes = range(first, last + 1)
+        self._bell = Bell()
+        self._now = asyncio.get_running_loop().time
+        self._went_on = 0.0  # when a shard was last asked for, or came
+        self._has_news = False  # for whoever waits: more than that one of several shards has come
+        self.got: dict[int, list[memoryview]] = {}
+        self.pending: set[int] = set()  # answers for other shards are dropped
+        self.tried: set[int] = set()
+        self.is_degraded = False  # a shard was not to be had
+        self.has_enough = False
+
+    def launch(self, shard: int) -> None:
+        """Of one that has candidates: they are asked one after the other."""
+        self.tried.add(shard)
+        self.pending.add(shard)
+        nodes = self._source.candidates(shard)
+        self._ask(shard, self._peers.up_first(nodes) if len(nodes) > 1 else nodes)
+
+    def launch_spares(self, count: int) -> int:
+        """Returns how many it lacks."""
+        source = self._source
+        left = [s for s in range(source.ref.k + source.ref.m) if s not in self.tried and source.candidates(s)]
+        chosen = sorted(left, key=lambda s: not self._peers.is_up(source.candidates(s)[0]))[: max(0, count)]
+        for shard in chosen:
+            self.launch(shard)
+        return count - len(chosen)
+
+    async def wait(self, patience_s: float) -> bool:
+        """Until something is to be decided. True: it is that no shard has come for so long."""
+        self._went_on = self._now()
+        while not self._has_news:
+            went_on = self._went_on
+            await self._bell.wait(went_on + patience_s - self._now())
+            if self._went_on == went_on and not self._has_news:
+                return True
+        self._has_news = False
+        return False
+
+    def _ask(self, shard: int, nodes: list[NodeId]) -> None:
+        source, stripes = self._source, self._stripes
+        fragment = FragmentId(source.ref.id, source.segment, shard)
+        offset, length = source.shape.cell_offset(stripes.start), window_length(source.shape, shard, stripes)
+        told = partial(self._told, fragment, nodes[1:])
+        self._peers.send(nodes[0], FragRead(fragment.pack(), offset, length), b"", told, timeout_s=READ_TIMEOUT_S)
+
+    def _told(
+        self, fragment: FragmentId, others: list[NodeId], node: NodeId, reply: Reply | ObjstoreError, payload: Buffer
+    ) -> None:
+        shard, source = fragment.shard, self._source
+        if shard not in self.pending:
+            return
+        if isinstance(reply, ObjstoreError):
+            source.note_failure(shard, node, reply)
+        else:
+            try:
+                self.got[shard] = open_window(fragment, source.shape, self._stripes, payload)
+            except Corrupt as error:
+                source.note_failure(shard, node, error)
+        if shard not in self.got and others:
+            self._ask(shard, others)
+            return
+        self.pending.remove(shard)
+        self._went_on = self._now()
+        self.is_degraded |= shard not in self.got
+        self.has_enough = len(self.got) >= source.ref.k or self.got.keys() >= self._wanted
+        if self.has_enough or self.is_degraded or not self.pending:
+            self._has_news = True
+            self._bell.ring()

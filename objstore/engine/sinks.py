@@ -12,6 +12,7 @@ import msgspec
 
 from objstore.engine.peers import Peers
 from objstore.engine.placing import Placer
+from objstore.engine.tasks import Bell
 from objstore.model.errors import DeadlineExceeded, ObjstoreError, QuorumLost
 from objstore.model.ids import NodeId
 from objstore.model.manifest import FragmentId
@@ -31,29 +32,17 @@ class Busy:
 
     def __init__(self) -> None:
         self.sinks: set[int] = set()  # by shard
-        self._woken: asyncio.Future[None] | None = None
+        self._bell = Bell()
 
     def end(self, shard: int) -> None:
         self.sinks.discard(shard)
         if not self.sinks:
-            self._wake()
+            self._bell.ring()
 
     async def wait(self, timeout_s: float | None = None) -> None:
         """Until there is none, or that long."""
-        if not self.sinks:
-            return
-        loop = asyncio.get_running_loop()
-        self._woken = loop.create_future()
-        timer = None if timeout_s is None else loop.call_later(timeout_s, self._wake)
-        try:
-            await self._woken
-        finally:
-            if timer is not None:
-                timer.cancel()
-
-    def _wake(self) -> None:
-        if self._woken is not None and not self._woken.done():
-            self._woken.set_result(None)
+        if self.sinks:
+            await self._bell.wait(timeout_s)
 
 
 class Route(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Groups of tasks that leave no trace in a task that outlives them."""
+"""Waiting for several things: by a group of tasks that leaves no trace in a task that outlives it, or without tasks."""
 
 from __future__ import annotations
 
@@ -18,3 +18,24 @@ async def apart(work: Coroutine[Any, Any, T]) -> T:
     CancelledError through instead of TimeoutError, and ends a task that nobody has cancelled.
     """
     return await asyncio.create_task(work)
+
+
+class Bell:
+    """One task waits, callbacks ring. A ring that nobody waits for is lost: look at what it would tell, then wait."""
+
+    _rung: asyncio.Future[None] | None = None
+
+    def ring(self) -> None:
+        if self._rung is not None and not self._rung.done():
+            self._rung.set_result(None)
+
+    async def wait(self, timeout_s: float | None = None) -> None:
+        """Until it rings, or that long."""
+        loop = asyncio.get_running_loop()
+        self._rung = loop.create_future()
+        timer = None if timeout_s is None else loop.call_later(timeout_s, self.ring)
+        try:
+            await self._rung
+        finally:
+            if timer is not None:
+                timer.cancel()

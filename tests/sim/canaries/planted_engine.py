@@ -46,9 +46,10 @@ CANARIES = (
         READING,
         (
             Edit(
-                "open_cell(fragment, first + i, body[start - edges[0] : stop - edges[0]])",
-                "open_cell(fragment, first + i, body[start - edges[0] : stop - edges[0]])"
-                " if shard < self.ref.k else body[start - edges[0] : stop - edges[0] - CHECKSUM]",
+                "open_window(fragment, source.shape, self._stripes, payload)",
+                "open_window(fragment, source.shape, self._stripes, payload) if shard < source.ref.k else ["
+                "memoryview(payload)[source.shape.cell_offset(s) - source.shape.cell_offset(self._stripes.start) :]"
+                "[: source.shape.cell_length(shard, s)] for s in self._stripes]",
             ),
         ),
         "ambush rot",
@@ -183,12 +184,7 @@ CANARIES = (
     Canary(
         "rebuilt from unverified cells",
         WINDOWS,
-        (
-            Edit(
-                "cells.append(open_cell(fragment, stripe, view[offset : offset + length]))",
-                "cells.append(view[offset : offset + length - 8])",
-            ),
-        ),
+        (Edit("            open_window(fragment(shard), shape, stripes, window)\n", "            pass\n"),),
         "ambush rot",
         "INV-10: a rotten cell goes into a new shard, where it gets a good checksum",
         limit=20,
