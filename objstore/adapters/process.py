@@ -41,7 +41,8 @@ def open_more_files() -> None:
 def starved_s(pid: int) -> float:
     """For how long the first thread of a process could have run, but others had all cores; 0 if nobody knows."""
     try:
-        return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) / 1e9
+        with open(f"/proc/{pid}/schedstat", "rb", buffering=0) as file:
+            return int(file.read(128).split()[1]) / 1e9
     except (OSError, ValueError, IndexError):
         return 0.0
 
