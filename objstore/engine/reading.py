@@ -217,7 +217,7 @@ class SegmentSource:
                 elif not pending:
                     raise QuorumLost(self._why_unreadable(got))
         finally:
-            pending.clear()
+            asking.close()
         return got
 
     def candidates(self, shard: int) -> list[NodeId]:
@@ -305,6 +305,11 @@ class _Asking:
                 return True
         self._has_news = False
         return False
+
+    def close(self) -> None:
+        """A node that is late holds this until its time is over, and must not hold the cells of all others with it."""
+        self.pending.clear()
+        self.got = {}
 
     def _ask(self, shard: int, nodes: list[NodeId]) -> None:
         source, stripes = self._source, self._stripes

@@ -159,7 +159,7 @@ class Stream(Sink):
         self._stream: int | None = None
         self._is_finishing = self._is_committed = False
         self._waiting: asyncio.Timeout | None = None
-        self._pump = asyncio.create_task(self._run())
+        self._pump: asyncio.Task[bool] | None = asyncio.create_task(self._run())  # None: it was stopped
 
     def put(self, window: memoryview) -> None:
         if not self.gave_up:
@@ -176,14 +176,16 @@ class Stream(Sink):
     @property
     def is_durable(self) -> bool:
         """Raises what was not foreseen."""
-        return self._pump.done() and not self._pump.cancelled() and self._pump.result()
+        return self._pump is not None and self._pump.done() and self._pump.result()
 
     def leave(self) -> None:
         if self._waiting is not None:
             self._waiting.reschedule(0.0)
 
     def stop(self) -> None:
-        self._pump.cancel()
+        """A task that was cancelled holds its frames, and these this sink and a window: that would be a cycle."""
+        if self._pump is not None and self._pump.cancel():
+            self._pump = None
 
     async def _ask(self, node: NodeId, request: Request, payload: Buffer = b"", *, timeout_s: float) -> Reply:
         """As `Peers.call`, until `leave`."""
@@ -254,8 +256,7 @@ class Stream(Sink):
         return reply.stream
 
     async def close(self) -> None:
-        if self._pump.cancel():
-            await asyncio.gather(self._pump, return_exceptions=True)
+        self.stop()
         if self._stream is not None and self.node is not None and self._route.peers.is_up(self.node):
             try:
                 await self._route.peers.call(self.node, FragAbort(self._stream), timeout_s=OPEN_TIMEOUT_S)

@@ -404,7 +404,9 @@ class SegmentWriter:
             sink.stop()
         if self._hashing is not None:
             self._hashing.cancel()
-        if self._adding is not None and self._adding.cancel():
+        if self._adding is not None:
+            self._adding.cancel()
             await asyncio.gather(self._adding, return_exceptions=True)
+            self._adding = None  # its error holds this
         for sink in self._sinks:
             await sink.close()

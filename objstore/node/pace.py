@@ -6,7 +6,7 @@ thread as soon as it is not, in which it goes on being timed.
 
 Where cores are short, most of that time is a wait for one. A thread waits as long, and for the interpreter besides, so
 that work which has one would never again be found quick; and it makes cores shorter yet. So then more is put up with,
-as long as no client reads here: writers would wait for that work anyway, readers would not.
+as long as nobody reads registers or fragments here: writers would wait for that work anyway, readers would not.
 """
 
 from __future__ import annotations

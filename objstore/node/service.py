@@ -313,9 +313,10 @@ class NodeService:
             raise self._commits.failed(error) from error
 
     def _count(self, request: Request) -> None:
-        if type(request) in CLIENT_CALLS and not getattr(request, "backfill", False):
-            self._demand.calls += 1
-            if type(request) in READS:
+        kind = type(request)
+        if not getattr(request, "backfill", False):
+            self._demand.calls += kind in CLIENT_CALLS
+            if kind in READS or kind is msg.RegPages:  # not RegChanges: writes ask for those of their bucket
                 self._commits.pace.note_reader()
 
     async def _take_in(self, handler: _Handler, request: Request, payload: Buffer) -> tuple[Reply, Payload]:

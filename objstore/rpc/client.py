@@ -5,7 +5,8 @@ A call is one entry in the table of its connection: no task, no timer of its own
 to its earliest deadline). Nothing is retried here; whoever calls knows whether a repetition is safe.
 
 Invariants: every call ends, by its deadline at the latest; when a connection breaks all its calls end at once; a
-reply that comes after its call has ended is dropped, and the connection goes on.
+reply that comes after its call has ended is dropped, and the connection goes on; a request that has not left by
+its deadline never does, unless its payload is in shared memory.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ import contextlib
 import logging
 import os
 import socket
+from collections import deque
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 from objstore.model.buffers import fresh_buffer
 from objstore.model.errors import CODES, DeadlineExceeded, ObjstoreError, Overloaded, Unreachable
@@ -26,7 +28,7 @@ from objstore.rpc import arena
 from objstore.rpc.link import Link, keep_freed_blocks
 from objstore.rpc.sockets import connect_locally, split_address
 from objstore.wire.connection import NONCE_BYTES, Connection, Established, Event, NotUnderstood, ReplyReceived, Side
-from objstore.wire.frames import Buffer
+from objstore.wire.frames import Buffer, id_of
 from objstore.wire.messages import ErrorReply, InRoom, Named, Ok, Reply, Request, Shared
 
 CALLS_MAX: Final = 16_384  # waiting on one connection
@@ -300,6 +302,9 @@ class _ClientLink(Link):
         for id in [id for id, (_, deadline) in self._calls.items() if deadline <= now]:
             told, _ = self._calls.pop(id)
             told(DeadlineExceeded(f"{self._address}: no answer before the deadline of this call"), b"")
+        if self.paused:  # who does not read would find all of them later, and they would take memory until then
+            wanted = self._calls.keys() | self._lent.keys()
+            self.queue = deque([one for one in self.queue if id_of(cast(bytes, one[0][0])) in wanted])
         if self._calls:
             self._set_timer(min(deadline for _, deadline in self._calls.values()))
 

@@ -73,6 +73,11 @@ def sealed_head(kind: int, id: int, body: bytes, payload_length: int) -> bytes:
     return _head(kind | SEALED, id, body, payload_length)
 
 
+def id_of(head: bytes) -> int:
+    """Of a frame that was encoded here, by its first piece."""
+    return int(_PREFIX.unpack_from(head)[3])
+
+
 def _head(kind: int, id: int, body: bytes, payload_length: int, hashed: Buffer = b"") -> bytes:
     if payload_length > PAYLOAD_BYTES_MAX:
         raise InvalidRequest(f"a payload of {payload_length} bytes is over the limit of {PAYLOAD_BYTES_MAX} bytes")

@@ -7,7 +7,8 @@ import gc
 import random
 import weakref
 from array import array
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -183,19 +184,28 @@ def test_windows_are_wide_only_for_few_clients_that_are_quick(
     assert sorted(seen) == sorted(widths)
 
 
-@pytest.mark.parametrize("size", [MIB, 9 * MIB])
-def test_no_window_outlives_a_write_of_which_a_shard_was_refused(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They may be slots of an arena, which are few; and a gateway seldom looks for cycles."""
-    windows: list[weakref.ref[array[int]]] = []
+Windows = list[weakref.ref["array[int]"]]
+
+
+@pytest.fixture
+def windows(monkeypatch: pytest.MonkeyPatch) -> Iterator[Windows]:
+    """All that are made. They may be slots of an arena, which are few; and a gateway seldom looks for cycles."""
+    made: Windows = []
 
     def buffer_for(self: Peers, node: NodeId | None, length: int, offset: int) -> memoryview:
-        windows.append(weakref.ref(memory := array("B", bytes(length))))
+        made.append(weakref.ref(memory := array("B", bytes(length))))
         return memoryview(memory)
 
+    monkeypatch.setattr(Peers, "buffer_for", buffer_for)
+    gc.disable()
+    yield made
+    gc.enable()
+
+
+@pytest.mark.parametrize("size", [MIB, 9 * MIB])
+def test_no_window_outlives_a_write_of_which_a_shard_was_refused(size: int, windows: Windows) -> None:
     async def refusing(request: Any, payload: Buffer) -> tuple[Reply, Payload]:
         raise Overloaded("not now")
-
-    monkeypatch.setattr(Peers, "buffer_for", buffer_for)
 
     async def main() -> None:
         async with SimCluster(7, nodes=6, repairer_count=1) as sim:
@@ -205,12 +215,25 @@ def test_no_window_outlives_a_write_of_which_a_shard_was_refused(size: int, monk
             assert service is not None
             del service._quick[FragPut]
             service._handlers |= {FragPut: refusing, FragWrite: refusing}
-            gc.disable()
-            try:
-                info = await engine.put_object("b", "k", body(bytes(size)), size, {})
-                await asyncio.sleep(30)
-                assert info.blobs[0].absent and windows and not any(window() is not None for window in windows)
-            finally:
-                gc.enable()
+            info = await engine.put_object("b", "k", body(bytes(size)), size, {})
+            await asyncio.sleep(30)
+            assert info.blobs[0].absent and windows and not any(window() is not None for window in windows)
+
+    run(main, 7)
+
+
+@pytest.mark.parametrize("sent", [5 * MIB, 20 * MIB])
+def test_no_window_outlives_a_write_whose_body_broke(sent: int, windows: Windows) -> None:
+    async def breaking() -> AsyncIterator[bytes]:
+        yield bytes(sent)
+        raise ConnectionResetError
+
+    async def main() -> None:
+        async with SimCluster(7, nodes=6, repairer_count=1) as sim:
+            await sim.engines[0].create_bucket("b")
+            with suppress(ConnectionResetError):
+                await sim.engines[0].put_object("b", "k", breaking(), 40 * MIB, {})
+            await asyncio.sleep(30)
+            assert windows and not any(window() is not None for window in windows)
 
     run(main, 7)

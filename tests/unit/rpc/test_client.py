@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from typing import cast
 
 import pytest
 
@@ -198,6 +199,34 @@ def test_a_reply_after_its_deadline_is_ignored() -> None:
             peer.write(peer.connection.send_reply(second_id, FragOpened(2)))
             assert (await second)[0] == FragOpened(2)
             assert peer.connections == 1
+            await transport.close()
+
+    asyncio.run(main())
+
+
+def test_requests_that_have_not_left_by_their_deadline_never_do() -> None:
+    async def main() -> None:
+        peer, count = Peer(), 64
+        async with peer.listening() as address:
+            transport = TcpTransport(SECRET, CLUSTER)
+            last = asyncio.ensure_future(transport.call(address, Ping(), timeout_s=PATIENCE_S))
+            for _ in range(2):
+                await peer.events.get()
+            reading = cast(asyncio.Transport, peer.writer.transport)
+            reading.pause_reading()
+            told: asyncio.Queue[object] = asyncio.Queue()
+            for _ in range(count):
+                request = FragWrite(1, 0)
+                transport.send(address, request, bytes(MIB), timeout_s=0.1, told=lambda got, _: told.put_nowait(got))
+            transport.send(address, NodeStats(), b"", timeout_s=PATIENCE_S, told=lambda *_: None)
+            for _ in range(count):
+                assert isinstance(await told.get(), DeadlineExceeded)
+            reading.resume_reading()
+            came = 0
+            while cast(RequestReceived, (await peer.events.get())[0]).request != NodeStats():
+                came += 1
+            assert 0 < came < count // 2, "what sockets had taken"
+            last.cancel()
             await transport.close()
 
     asyncio.run(main())

@@ -1,0 +1,51 @@
+"""A read goes round a node that hangs, and leaves nothing with it."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+from array import array
+from typing import Any
+
+import pytest
+
+from objstore.codec.windows import open_window
+from objstore.engine import reading
+from tests.sim.cluster import SimCluster
+from tests.sim.loop import run
+from tests.unit.repair.rig import body
+
+
+@pytest.mark.parametrize("shard", range(4))
+def test_no_cell_outlives_a_read_for_which_a_node_is_late(shard: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They may be slots of an arena, which are few; and a gateway seldom looks for cycles."""
+    windows: list[weakref.ref[array[int]]] = []
+
+    def watched(fragment: Any, shape: Any, stripes: range, window: bytes) -> list[memoryview]:
+        windows.append(weakref.ref(memory := array("B", bytes(window))))
+        return open_window(fragment, shape, stripes, memoryview(memory))
+
+    monkeypatch.setattr(reading, "open_window", watched)
+
+    async def main() -> None:
+        async with SimCluster(5, nodes=6, repairer_count=1) as sim:
+            engine, data = sim.engines[0], sim.random.randbytes(300_000)
+            await engine.create_bucket("b")
+            info = await engine.put_object("b", "k", body(data), len(data), {})
+            topology, loop = engine.peers.topology, asyncio.get_running_loop()
+            owner = topology.data_owners(topology.partition_of_blob(info.blobs[0].id, 0))[shard]
+            [late] = [machine for machine in sim.machines if machine.service and machine.service.id == owner]
+            sim.pause(late)
+            began = loop.time()
+            gc.disable()
+            try:
+                assert b"".join([bytes(piece) async for piece in engine.read(info, 0, len(data), None)]) == data
+                assert reading.HEDGE_S <= loop.time() - began < 2 * reading.HEDGE_S
+                await asyncio.sleep(0.1)
+                assert len(windows) == 4 and not any(window() is not None for window in windows)
+            finally:
+                gc.enable()
+                sim.resume(late)
+
+    run(main, 5)
