@@ -73,7 +73,9 @@ class _Connection(Lender):
 
     `begin`: the first bytes of a request that another process has read."""
 
-    __slots__ = ("_answered", "_begin", "_begun", "_gateway", "_has_begun", "_held", "_outbox", "_peer", "_writing")
+    __slots__ = (
+        "_answered", "_begin", "_begun", "_gateway", "_has_begun", "_has_ended", "_held", "_outbox", "_peer", "_writing"
+    )  # fmt: skip
 
     def __init__(self, manager: _Server, begin: bytes, **options: Any) -> None:
         super().__init__(manager, **options)
@@ -83,6 +85,7 @@ class _Connection(Lender):
         self._intake = None
         self._left = 0  # bytes of the request that are still to come, or LOST
         self._has_begun = False  # to wait for requests
+        self._has_ended = False  # the client has closed its direction
         self._answered = 0  # of the requests that were parsed; not one after which the connection ends
         self._begun: Begun | None = None  # the next request to be handled
         self._held = b""  # that one, while it is kept from the parser: it may be answered without
@@ -222,6 +225,7 @@ class _Connection(Lender):
         resp, is_gone = await super().finish_response(request, resp, start_time)
         if resp.keep_alive and not is_gone:
             self._answered += 1
+            self._close_after_last()
         return resp, is_gone
 
     def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp always closes
@@ -237,9 +241,14 @@ class _Connection(Lender):
             bodies.append(self._current_request.content)
         if not all(body.is_eof() for body in bodies):
             return False
-        if len(self._messages) + self._request_in_progress <= 1:  # else requests that wait would get no answer
-            self.close()  # after this one
+        self._has_ended = True
+        self._close_after_last()
         return True
+
+    def _close_after_last(self) -> None:
+        """No sooner: aiohttp would leave requests that wait without an answer."""
+        if self._has_ended and self._answered == self._request_count:
+            self.close()
 
     def _is_waiting(self) -> bool:
         """For a request: the last one is answered."""

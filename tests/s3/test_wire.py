@@ -273,6 +273,27 @@ def test_a_client_that_has_sent_all_and_closes_that_direction_is_still_answered(
         assert [wire.answer("HEAD").status for _ in range(3)] == [200] * 3
 
 
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_all_requests_are_answered_in_whichever_turn_the_end_of_their_direction_comes(count: int) -> None:
+    async def answers_and_end(turns: int) -> tuple[int, bool]:
+        connection = make_server(MemoryEngine(), settings())()
+        transport = Mock(get_extra_info=lambda name, default=None: default, is_closing=lambda: False)
+        connection.connection_made(transport)
+        await asyncio.sleep(0)
+        connection.data_received(b"HEAD / HTTP/1.1\r\nHost: h\r\n\r\n" * count)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        is_kept = connection.eof_received()
+        for _ in range(50 * is_kept):
+            await asyncio.sleep(0)
+        found = transport.write.call_count, transport.close.called or not is_kept
+        connection.connection_lost(None)
+        return found
+
+    for turns in range(15):
+        assert asyncio.run(answers_and_end(turns)) == (count, True), turns
+
+
 def test_a_client_that_closes_its_direction_before_anything_else_is_let_go_at_once() -> None:
     """Even before the connection has begun to wait for requests, which it does a turn of the loop later."""
 
