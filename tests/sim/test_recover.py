@@ -5,14 +5,16 @@ from __future__ import annotations
 
 import asyncio
 import random
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 import pytest
 
+from objstore.cli.recover import CLAIM_TRIES
 from objstore.cluster.embedded import TABLE
 from objstore.model.errors import Conflict
 from objstore.node.service import TABLES
-from objstore.recovery.procedure import Defaults, Finding, Recovery
+from objstore.recovery.procedure import Defaults, Finding, MapChanged, Recovery
 from objstore.wire.messages import RegPull, RegPulled
 from tests.sim import uploads
 from tests.sim.cluster import PARTITION_BITS, SimCluster, SimNode, SimRandom
@@ -86,6 +88,9 @@ async def recover(cluster: SimCluster, *, tries: str) -> Finding:
         for outcome in await asyncio.gather(*tasks, return_exceptions=True):
             if isinstance(outcome, BaseException) and not isinstance(outcome, (asyncio.CancelledError, Conflict)):
                 raise outcome
+    for _ in range(CLAIM_TRIES - 1):  # as the command: the repairer may replace a node between its look and its claim
+        with suppress(MapChanged):
+            return await _once(cluster)
     return await _once(cluster)
 
 
