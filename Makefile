@@ -6,6 +6,8 @@
 # All need Python 3.11 or newer and nothing else; packages come from wherever pip is configured to look.
 
 PYTHON ?= python3
+SCHEDULES ?= 200000
+SIM_MINUTES ?= 17
 VENV := .venv
 BIN := $(VENV)/bin
 export PYTHONDONTWRITEBYTECODE :=  # tests start many processes, and compiled modules start sooner
@@ -33,8 +35,8 @@ clients: $(VENV)/.installed-test
 	@$(BIN)/python -m tests.s3.clients.prepare build/clients
 
 prove: clients
-	$(BIN)/python -m tests.sim.explorer --schedules 200000 --jobs 2
-	$(BIN)/python -m tests.sim --start 20 --seeds 2180 --jobs 2 --minutes 17
+	$(BIN)/python -m tests.sim.explorer --schedules $(SCHEDULES) --jobs 2
+	$(BIN)/python -m tests.sim --start 20 --seeds 2180 --jobs 2 --minutes $(SIM_MINUTES)
 	$(BIN)/python -m tests.sim --start 100000 --seeds 200 --jobs 2 --minutes 3  # with boards
 	$(BIN)/python -m tests.sim --canaries --jobs 2
 	OBJSTORE_LONG=1 $(BIN)/pytest -n 2 --dist worksteal -m "long and not process"
