@@ -203,7 +203,7 @@ class SegmentSource:
             if asking.is_degraded:
                 asking.launch_spares(k - len(pending))
             while not asking.has_enough:
-                late = await asking.wait(HEDGE_S) if pending else False
+                late = await asking.wait() if pending else False
                 if asking.has_enough or not (late or asking.is_degraded or not pending):
                     continue
                 short = asking.launch_spares(k - len(got) - (0 if late else len(pending)))
@@ -271,8 +271,8 @@ class _Asking:
         self._stripes = range(first, last + 1)
         self._bell = Bell()
         self._now = asyncio.get_running_loop().time
-        self._went_on = 0.0  # when a shard was last asked for, or came
-        self._has_news = False  # for whoever waits: more than that one of several shards has come
+        self._went_on = 0.0  # when the wait began, or a shard came since
+        self._has_news = False  # there is something to decide: enough has come, or a shard failed
         self.got: dict[int, list[memoryview]] = {}
         self.pending: set[int] = set()  # answers for other shards are dropped
         self.tried: set[int] = set()
@@ -295,12 +295,12 @@ class _Asking:
             self.launch(shard)
         return count - len(chosen)
 
-    async def wait(self, patience_s: float) -> bool:
-        """Until something is to be decided. True: it is that no shard has come for so long."""
+    async def wait(self) -> bool:
+        """Until something is to be decided. True: no shard has come for HEDGE_S."""
         self._went_on = self._now()
         while not self._has_news:
             went_on = self._went_on
-            await self._bell.wait(went_on + patience_s - self._now())
+            await self._bell.wait(went_on + HEDGE_S - self._now())
             if self._went_on == went_on and not self._has_news:
                 return True
         self._has_news = False

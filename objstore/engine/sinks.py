@@ -157,7 +157,7 @@ class Stream(Sink):
         self._buffered = len(header)
         self._queue: asyncio.Queue[memoryview | None] = asyncio.Queue()
         self._stream: int | None = None
-        self._is_finishing = self._is_committed = False
+        self._is_finishing = False
         self._waiting: asyncio.Timeout | None = None
         self._pump: asyncio.Task[bool] | None = asyncio.create_task(self._run())  # None: it was stopped
 
@@ -204,11 +204,12 @@ class Stream(Sink):
             await self._send_all()
         except ObjstoreError as error:
             self.error = error
+            return False
         finally:
-            self.gave_up = not self._is_committed  # the writer goes on without this shard
+            self.gave_up = True  # if that was not the end, the writer goes on without this shard
             self._queue = asyncio.Queue()
             self._route.busy.end(self._fragment.shard)
-        return self._is_committed
+        return True
 
     async def _next(self) -> memoryview | None:
         window = await self._queue.get()
@@ -233,7 +234,7 @@ class Stream(Sink):
             offset += len(window)
         assert offset == self._length
         await self._ask(self.node, FragCommit(self._stream), timeout_s=COMMIT_TIMEOUT_S)
-        self._stream, self._is_committed = None, True
+        self._stream = None
 
     async def _open_somewhere(self) -> None:
         """On the shard's own node or on a stand-in; raises why it could not be."""
