@@ -3,7 +3,8 @@
 Each row ends with a seal: a hash of table, key and value. What a seal cannot tell:
 
 - that a row is missing. A key that rotted, or a page, leads a search astray; so the rows at which a search ended are
-  verified too, which finds every key in a leaf that is not the one that was written there.
+  verified too, which finds every key in a leaf that is not the one that was written there, and must lie on both sides
+  of the key, which finds a search that ended in the wrong leaf.
 - that rows are old ones, or missing by the thousand: a damaged page number shows pages of long ago, with good seals.
   So the sum of all seals is a row of its own, changed in each commit, and compared at start (`check`).
 
@@ -13,6 +14,7 @@ goes on after that may have forgotten a promise.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 
@@ -26,7 +28,7 @@ _SUM = b"sum"
 _MASK = (1 << 64) - 1
 _PAGE = 1024
 _BEHIND_ALL = b"\xff" * 64
-_ABSENT_MAX = 16384  # as many new rows may wait for a commit
+_GAPS_MAX = 8192  # about as many new rows may wait for a commit
 
 
 def _nobody(damage: DamagedKV) -> None:
@@ -42,9 +44,10 @@ class SealedKV:
         self._counted = frozenset(counted)
         self._on_damage = on_damage
         self._damage = ""
-        # Keys of `counted` that were found absent since the last commit: the next one need not look for them again. Who
-        # adds one took the set before he read, so what is read beside a commit is in the set that goes away with it.
-        self._absent: set[tuple[str, bytes]] = set()
+        # (table, key, key) of rows that were found to be neighbours since the last commit, in order; None during one.
+        # Nothing between them is looked for again: not by that commit, nor the next keys of who names objects in order.
+        # Who adds one took the list before he read, so what is read beside a commit is in a list that has gone.
+        self._gaps: list[tuple[str, bytes, bytes]] | None = []
         # No key of these tables is higher, not even during a commit. Ids of fragments and their places rise with time,
         # so most that are new need no search.
         self._tops: dict[str, bytes] = {}
@@ -56,14 +59,19 @@ class SealedKV:
         self._sum = int.from_bytes(raw or b"", "big")
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        absent = self._absent
-        if key > self._tops.get(table, key) and not self._damage:
-            return None
+        gaps = self._gaps
+        if not self._damage:
+            if key > self._tops.get(table, key):
+                return None
+            if gaps:
+                of, low, high = gaps[bisect_left(gaps, (table, key)) - 1]
+                if low < key < high and of == table:
+                    return None
         rows = self._near(table, key)
         if rows and rows[0][0] == key:
             return rows[0][1][:-SEAL_BYTES]
-        if table in self._counted and len(absent) < _ABSENT_MAX:
-            absent.add((table, key))
+        if rows and key < rows[-1][0] and gaps is not None and len(gaps) < _GAPS_MAX and table in self._counted:
+            insort(gaps, (table, rows[0][0] if rows[0][0] < key else b"", rows[-1][0]))
         return None
 
     def near(self, table: str, key: bytes) -> Rows:
@@ -75,6 +83,8 @@ class SealedKV:
         try:
             rows = self._kv.near(table, key)
             _verify(table, rows)
+            if len(rows) == 2 and not rows[0][0] < key < rows[1][0]:
+                raise DamagedKV(f"a search in {table} was led astray (key {key[:64].hex()})")
             return rows
         except DamagedKV as damage:
             raise self._damaged(damage) from None
@@ -125,7 +135,7 @@ class SealedKV:
                 at = table, key
                 before = weights.get(at)
                 if before is None:
-                    old = None if at in self._absent else self.get(table, key)
+                    old = self.get(table, key)
                     before = 0 if old is None else _weight(table, key, old)
                 weights[at] = weight
                 total += weight - before
@@ -136,12 +146,14 @@ class SealedKV:
         if weights:
             value = total.to_bytes(8, "big")
             sealed.append((TABLE, _SUM, value + _weight(TABLE, _SUM, value).to_bytes(SEAL_BYTES)))
+        self._gaps = None
         try:
             self._kv.commit(sealed)
         except DamagedKV as damage:
             raise self._damaged(damage) from None
+        finally:
+            self._gaps = []
         self._sum = total
-        self._absent = set()
 
     def usage(self) -> tuple[int, int]:
         self._refuse()

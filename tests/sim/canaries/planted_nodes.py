@@ -318,7 +318,10 @@ CANARIES = (
     Canary(
         "what was absent stays absent",
         SEALED,
-        (Edit("        self._sum = total\n        self._absent = set()", "        self._sum = total"),),
+        (
+            Edit("        self._gaps = None\n", "        gaps = self._gaps\n"),
+            Edit("self._gaps = []", "self._gaps = gaps"),
+        ),
         "pytest tests/unit/node/test_sealed.py",
         "INV-16: a row that is replaced still counts in the sum of all seals, and a sound index is called damaged",
         limit=1,

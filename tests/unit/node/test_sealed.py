@@ -140,8 +140,46 @@ def test_what_was_found_absent_is_not_looked_for_again_by_the_next_commit() -> N
         kv.get("a", b"k")
         raw.looks.clear()
         kv.commit([("a", b"k", value), ("a", b"l", value)])
-        assert raw.looks == ([b"l"] if value == b"first" else [b"k", b"l"])
+        assert raw.looks == ([] if value == b"first" else [b"k", b"l"])
         SealedKV(raw, COUNTED).check()
+
+
+def test_between_two_neighbours_one_look_is_enough() -> None:
+    raw = Watched()
+    kv = SealedKV(raw, COUNTED)
+    kv.commit([("a", b"c", b"1"), ("a", b"m", b"2"), ("a", b"z", b"3"), ("b", b"e", b"4"), ("b", b"z", b"5")])
+    raw.looks.clear()
+    keys = b"d", b"e", b"m", b"l", b"c", b"n", b"y", b"b", b"a", b"f"
+    assert [kv.get("a", key) for key in keys] == [None, None, b"2", None, b"1", None, None, None, None, None]
+    assert raw.looks == [b"d", b"m", b"c", b"n", b"b"]
+    assert kv.get("b", b"e") == b"4", "it is another table"
+
+
+@pytest.mark.parametrize("ends_at", [b"b", b"n"])
+def test_a_search_that_ends_between_other_rows_is_damage(ends_at: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A key in a branch of the tree has rotted; the rows in its leaves are sound."""
+    raw = SimKV(TABLES)
+    kv, near = SealedKV(raw, COUNTED), raw.near
+    kv.commit([("a", key, b"v") for key in (b"a", b"c", b"k", b"m", b"z")])
+    monkeypatch.setattr(raw, "near", lambda table, key: near(table, ends_at))
+    with pytest.raises(DamagedKV, match="astray"):
+        kv.get("a", b"k")
+
+
+def test_a_row_is_there_as_soon_as_the_store_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else a scan would show it, and a later look would not."""
+    raw = Watched()
+    kv, commit, seen = SealedKV(raw, COUNTED), raw.commit, []
+    kv.commit([("a", b"z", b"")])
+
+    def slowly(writes: list[Write]) -> None:
+        seen.append(kv.get("a", b"k"))
+        commit(writes)
+        seen.append(kv.get("a", b"k"))
+
+    monkeypatch.setattr(raw, "commit", slowly)
+    kv.commit([("a", b"k", b"new")])
+    assert seen == [None, b"new"]
 
 
 def test_what_was_found_absent_beside_a_commit_may_have_come_with_it() -> None:
