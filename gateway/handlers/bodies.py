@@ -30,15 +30,28 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 def upload(call: Call, payload: Payload) -> AsyncIterator[Buffer]:
     """The bytes of one object or part. `payload.finish` then vouches for them, or raises."""
     if isinstance(call.source, bytes):
-        return _decoded(_at_hand(call.source, call.trace), payload)
+        return _AtHand(call.source, call.trace, payload)
     if (call.request.content_length or 0) < INTAKE_BYTES_MIN:
         return _decoded(received(call), payload)
     return _LargeUpload(call, payload)
 
 
-async def _at_hand(body: bytes, trace: Trace) -> AsyncIterator[Buffer]:
-    trace.bytes_in = len(body)
-    yield body
+class _AtHand(AsyncIterator[Buffer]):
+    """As `_decoded`, of a body that came with its head. No generator: the loop keeps account of each of those."""
+
+    def __init__(self, body: bytes, trace: Trace, payload: Payload) -> None:
+        self._body: bytes | None = body  # until it is taken
+        self._trace = trace
+        self._payload = payload
+
+    async def __anext__(self) -> Buffer:
+        body, self._body = self._body, None
+        if body is not None:
+            self._trace.bytes_in = len(body)
+            return b"".join(self._payload.feed(body))
+        if self._payload.is_whole:
+            self._payload.check_hash()
+        raise StopAsyncIteration
 
 
 async def _decoded(buffers: AsyncIterator[Buffer], payload: Payload) -> AsyncIterator[Buffer]:

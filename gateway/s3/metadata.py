@@ -24,14 +24,17 @@ _CONTROL = re.compile("[\x00-\x08\x0a-\x1f\x7f]")
 
 def stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """What PutObject, CreateMultipartUpload and CopyObject keep of a request. S3Error MetadataTooLarge."""
-    kept = {name: _text(headers[name]) for name in KEPT if name in headers}
+    kept = {name: _text(headers[name]) for name in filter(headers.__contains__, KEPT)}
     kept.setdefault("content-type", DEFAULT_TYPE)
-    codings = content_codings(headers)
-    of_object = [coding for coding in codings if coding != "aws-chunked"]
-    if not of_object:
-        kept.pop("content-encoding", None)
-    elif len(of_object) < len(codings):
-        kept["content-encoding"] = _text(",".join(of_object))
+    if "content-encoding" in kept:
+        codings = content_codings(headers)
+        of_object = [coding for coding in codings if coding != "aws-chunked"]
+        if not of_object:
+            del kept["content-encoding"]
+        elif len(of_object) < len(codings):
+            kept["content-encoding"] = _text(",".join(of_object))
+    if USER_PREFIX not in "".join(headers):
+        return kept
     user = {name: _text(value) for name, value in headers.items() if name.startswith(USER_PREFIX)}
     size = sum(len(name) - len(USER_PREFIX) + len(value.encode()) for name, value in user.items())
     if size > USER_METADATA_BYTES_MAX:
@@ -84,7 +87,8 @@ def checksum_headers(stored: Mapping[str, str]) -> dict[str, str]:
 
 def content_codings(headers: Mapping[str, str]) -> list[str]:
     """The codings of Content-Encoding, in order."""
-    return [coding.strip() for coding in headers.get("content-encoding", "").split(",") if coding.strip()]
+    codings = headers.get("content-encoding")
+    return [coding.strip() for coding in codings.split(",") if coding.strip()] if codings else []
 
 
 def _text(value: str) -> str:

@@ -12,9 +12,12 @@ accepted is sent again by itself, as the network might have done.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from objstore.engine.peers import Peers, ToldBy
 from objstore.model.errors import InsufficientStorage, InvalidRequest, ObjstoreError
@@ -38,7 +41,7 @@ from objstore.wire.messages import (
 ACCEPTS_BYTES_MAX: Final = 512 * KIB  # of the values of a batch, unless it is one
 
 
-class Agreed(NamedTuple):
+class Agreed(msgspec.Struct, frozen=True):
     value: Value
     marks: dict[NodeId, int]  # as of a `ReadRound`
 
@@ -145,15 +148,15 @@ _Accepts = list[tuple[RegAccept, bytes, ToldBy]]
 class AcceptBatches:
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
-        self._next: dict[NodeId, _Accepts] = {}
+        self._next: defaultdict[NodeId, _Accepts] = defaultdict(list)
         self._count = self._bytes = 0
 
     def send(self, sends: Sequence[Send], told: ToldBy) -> None:
         """As `Peers.send` of each. They are one step of one round: one accept for several, or no accept."""
-        _, accept, data = sends[0]
+        accept, data = sends[0].request, sends[0].payload
         if not isinstance(accept, RegAccept):
-            for node, request, payload in sends:
-                self._peers.send(node, request, payload, told)
+            for send in sends:
+                self._peers.send(send.node, send.request, send.payload, told)
             return
         size = len(accept.listing) + len(accept.state) + len(data)
         if self._count == REGISTERS_AT_ONCE_MAX or self._bytes + size > ACCEPTS_BYTES_MAX:
@@ -164,10 +167,10 @@ class AcceptBatches:
         self._bytes += size
         one = accept, data, told
         for send in sends:
-            self._next.setdefault(send.node, []).append(one)
+            self._next[send.node].append(one)
 
     def _leave(self) -> None:
-        batch, self._next, self._count, self._bytes = self._next, {}, 0, 0
+        batch, self._next, self._count, self._bytes = self._next, defaultdict(list), 0, 0
         for node, many in batch.items():
             if len(many) == 1:
                 self._peers.send(node, *many[0])

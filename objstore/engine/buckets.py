@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Generic, TypeVar
 
 import msgspec
@@ -84,10 +85,13 @@ class Buckets:
 
     async def get(self, name: str, *, fresh: bool = False) -> BucketState:
         """NoSuchBucket if there is none. Without `fresh` the answer may be CACHE_S old."""
+        known = None if fresh else self.cached(name)
+        return known or await self.told(name, self.ask(name))
+
+    def cached(self, name: str) -> BucketState | None:
+        """As `peek`."""
         known = self._cache.get(name)
-        if known is not None and not fresh and self._clock.monotonic() < known.until:
-            return known.state
-        return await self.told(name, self.ask(name))
+        return known.state if known is not None and self._clock.monotonic() < known.until else None
 
     async def info(self, name: str, *, fresh: bool = True) -> BucketInfo:
         """As `get`, for who is not of the engine."""
@@ -247,6 +251,7 @@ def _written(state: BucketState, result: bytes = b"") -> Outcome:
     return Outcome(result, encode(state), encode(ListEntry(0, "", state.created_ms)))
 
 
+@lru_cache(1024)  # each write asks twice
 def bucket_key(name: str) -> RegisterKey:
     return RegisterKey(SYSTEM_BUCKET, Space.BUCKET, name.encode())
 

@@ -87,6 +87,8 @@ def placed(state: KeyState, version: ObjectVersion, now_ms: int) -> KeyState:
     """`version` becomes the newest; a null one takes the place of the null one before.
 
     ObjectLocked if that one must be kept, TooManyVersions."""
+    if not state.versions:
+        return _retiring(state, (version,), None, now_ms, migration=b"")
     old = next((one for one in state.versions if one.null), None) if version.null else None
     if old is not None:
         check_unlocked(old.lock, now_ms, bypass=False)
@@ -164,14 +166,19 @@ def has_inline_room(state: KeyState) -> bool:
 
 def written(before: KeyState, after: KeyState, data: bytes = b"", result: bytes = b"") -> Outcome:
     """`data`: the inline body of the version that `before` does not have. TooManyVersions when it is too much."""
-    lengths = [inline_length(one) for one in before.versions]
-    pieces = zip(accumulate(lengths, initial=0), lengths, strict=False)  # as `inline_piece`, of all in one go
-    known = {one.version_id: piece for one, piece in zip(before.versions, pieces, strict=True) if piece[1]}
-    kept = tuple(known[one.version_id] for one in after.versions if one.version_id in known)
+    kept = _kept_pieces(before, after) if before.versions else ()
     body = body_with(after)
     if len(body) > limits.KEY_STATE_BYTES_MAX and len(after.versions) > len(before.versions):
         raise TooManyVersions("what is known of all versions of the key is too much; delete some of them")
     return Outcome(result, body, listing_of(after), data, kept, stamped=_stamping(after))
+
+
+def _kept_pieces(before: KeyState, after: KeyState) -> tuple[tuple[int, int], ...]:
+    """As `inline_piece`, of all versions that stay."""
+    lengths = [inline_length(one) for one in before.versions]
+    pieces = zip(accumulate(lengths, initial=0), lengths, strict=False)
+    known = {one.version_id: piece for one, piece in zip(before.versions, pieces, strict=True) if piece[1]}
+    return tuple(known[one.version_id] for one in after.versions if one.version_id in known)
 
 
 def beside(state: KeyState, result: bytes = b"", *, ids_floor: int = 0) -> Outcome:

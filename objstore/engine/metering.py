@@ -50,11 +50,16 @@ class Metered:
         self.read, self.id_ms = registers.read, registers.id_ms
         self.scan, self.scan_all = registers.scan, registers.scan_all
 
-    async def change(
+    def change(
+        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
+    ) -> Awaitable[bytes]:
+        counts = self._quotas.has_ledger(key.bucket) and key.space in (Space.OBJECT, Space.PART)
+        return (self._counted if counts else self._registers.change)(key, change, op=op, born=born, above=above)
+
+    async def _counted(
         self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
     ) -> bytes:
-        counts = key.space in (Space.OBJECT, Space.PART)
-        ledger = await self._quotas.ledger(key.bucket) if counts else None
+        ledger = await self._quotas.ledger(key.bucket)
         if ledger is None:
             return await self._registers.change(key, change, op=op, born=born, above=above)
         more, own = NOTHING, self._quotas.own_room()
@@ -80,9 +85,13 @@ class Guarded:
         self._quotas = quotas
 
     def put(self, work: Work) -> Work:
-        async def guarded(
+        def guarded(
             bucket_name: str, key: str, body: AsyncIterator[Buffer], size: int, *rest: Any, **options: Any
-        ) -> Any:
+        ) -> Awaitable[Any]:
+            known = self._buckets.cached(bucket_name)
+            if known is not None and self._quotas.know(bucket_name, known) is None:
+                return work(bucket_name, key, body, size, *rest, **options)
+
             async def exactly(bucket: BucketState) -> Need:
                 if bucket.versioning == ENABLED:
                     return Need(size, 1)
@@ -91,7 +100,7 @@ class Guarded:
                 return Need(size - old.size, int(old.marker)) if old is not None else Need(size, 1)
 
             run = partial(work, bucket_name, key, body, size, *rest, **options)
-            return await self._within(bucket_name, Need(size, 1), exactly, run)
+            return self._within(bucket_name, Need(size, 1), exactly, run)
 
         return cast(Work, guarded)
 

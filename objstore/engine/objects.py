@@ -70,15 +70,12 @@ from objstore.ports import Buffer, Clock, Random
 from objstore.register.change import Outcome
 
 
-class Stored:
+class Stored(msgspec.Struct):
     """A body on its way into a register: either inline bytes or a blob. `md5`: of the body, for its ETag."""
 
-    __slots__ = ("blobs", "data", "md5")
-
-    def __init__(self, data: bytes, blobs: tuple[BlobRef, ...], md5: bytes) -> None:
-        self.data = data
-        self.blobs = blobs
-        self.md5 = md5
+    data: bytes
+    blobs: tuple[BlobRef, ...]
+    md5: bytes
 
 
 class Objects:
@@ -314,7 +311,7 @@ class Objects:
         self._nudge(bucket, tell, event)
 
     def _nudge(self, bucket: BucketId, tell: Announcement, *events: str) -> None:
-        if any(map(tell.may_want, events)):
+        if tell.rules and any(map(tell.may_want, events)):
             self.on_event(_key(bucket, tell.key))
 
     async def head(self, bucket_name: str, key: str, version_id: str | None = None) -> ObjectInfo:

@@ -89,6 +89,9 @@ class Quotas:
         ledger.quota = quota
         return ledger
 
+    def has_ledger(self, bucket: BucketId) -> bool:
+        return bucket in self._ledgers
+
     async def ledger(self, bucket: BucketId) -> Ledger | None:
         """With what is measured by now; None if the bucket is not known to have a quota."""
         ledger = self._ledgers.get(bucket)

@@ -12,12 +12,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeAlias
 
+from objstore.engine.alarms import Alarms
 from objstore.engine.batching import AcceptBatches, ReadBatches
 from objstore.engine.convoys import Convoys
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
 from objstore.engine.peers import Peers, ToldBy
 from objstore.engine.reserving import Reservations
+from objstore.engine.turns import Turns
 from objstore.engine.vouching import Vouching
 from objstore.model import limits
 from objstore.model.clock import ZERO, Ballot, BallotClock
@@ -40,10 +42,10 @@ _LEARNING = 0.05  # weight of one round in what is usual
 BACKOFF_S = 0.004  # mean first pause after a lost race, doubled per loss
 BACKOFF_MAX_S = 0.25
 FEW_WRITES = 16  # see `Convoys`
-TURN_S = 1.0  # how long a write waits for those of this process that came before it; then it races with them
 
 Machine: TypeAlias = ReadRound | WriteRound | ShortWrite
 Sender: TypeAlias = Callable[[Sequence[Send], ToldBy], None]
+Keeper: TypeAlias = Callable[[Machine, NodeId, int], None]
 
 Decide: TypeAlias = Callable[[Value, Ballot, int | None], Decision]
 """(highest value, this round's ballot, ballot time of the operation's first accept) -> Decision"""
@@ -51,14 +53,6 @@ Decide: TypeAlias = Callable[[Value, Ballot, int | None], Decision]
 
 def _again(value: Value, *_: object) -> Decision:
     return Decision(value, keep_data=True)
-
-
-class _Turn:
-    __slots__ = ("lock", "users")
-
-    def __init__(self) -> None:
-        self.lock = asyncio.Lock()
-        self.users = 0  # who has it, and who waits
 
 
 class Registers:
@@ -90,11 +84,12 @@ class Registers:
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
         self._convoys = Convoys(FEW_WRITES, starved_s)
-        self._turns: dict[RegisterKey, _Turn] = {}  # of keys that are being written here
+        self._turns = Turns()
+        self._alarms = Alarms()
 
     def peek(self, key: RegisterKey) -> Value | None:
         """As `read`, where there is nothing to wait for; else None."""
-        return self._vouching.peek(key.pack(), self._tag(key)) if self._vouching is not None else None
+        return self._vouching.peek(key.pack(), self._peers.topology.tag_of(key)) if self._vouching is not None else None
 
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         """The value as chosen at some moment between call and return (linearizable).
@@ -102,7 +97,7 @@ class Registers:
         Without `with_data` the result's data may be empty. Raises QuorumLost when no majority answers in time.
         """
         if self._vouching is not None:
-            vouched = await self._vouching.read(key.pack(), self._tag(key))
+            vouched = await self._vouching.read(key.pack(), self._peers.topology.tag_of(key))
             if vouched is not None:
                 return vouched
         began = self._clock.monotonic()
@@ -143,7 +138,8 @@ class Registers:
         QuorumLost: then it may or may not have happened. (So it may after an InsufficientStorage that says so.)
         """
         op = op or self._random.bytes(16)
-        self._ballots.observe(Ballot(max(above, born or 0), 0))
+        if above or born:
+            self._ballots.go_beyond(max(above, born or 0))
         done = await self._write(
             key,
             lambda value, ballot, first_accept: apply(value, change, op, ballot, first_accept, born),
@@ -195,28 +191,15 @@ class Registers:
             await self._reservations.close()
 
     async def _write(self, key: RegisterKey, decide: Decide, deadline: float, *, may_be_short: bool = False) -> Done:
-        """One write of a key at a time, so that the many of one gateway do not outbid each other. No more than a
-        courtesy: what holds between gateways, the ballots, holds here too."""
-        turn = self._turns.setdefault(key, _Turn())
-        turn.users += 1
-        mine = False
+        has_turn = self._turns.take(key) or await self._turns.wait(key)
         try:
-            if turn.users == 1:  # nobody to wait for, and so no timer
-                mine = await turn.lock.acquire()
-            else:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(TURN_S):
-                        mine = await turn.lock.acquire()
             with self._convoys as leaving:
                 if leaving is not None:
                     await leaving
                 return await self._race(key, decide, deadline, may_be_short=may_be_short)
         finally:
-            if mine:
-                turn.lock.release()
-            turn.users -= 1
-            if not turn.users:
-                del self._turns[key]
+            if has_turn:
+                self._turns.pass_on(key)
 
     async def _race(self, key: RegisterKey, decide: Decide, deadline: float, *, may_be_short: bool) -> Done:
         first_accept: int | None = None
@@ -332,7 +315,7 @@ class Registers:
             self._vouching.keep(target.key, target.tag, done.value, machine.marks, self._best(target))
 
     def _keep_also(self, machine: Machine, node: NodeId, mark: int) -> None:
-        """Who accepts late may be one that other copies rest on."""
+        """Who accepts after the round has returned may be one that other copies rest on."""
         if machine.marks and self._vouching is not None:
             target = machine.target
             self._vouching.add(target.key, machine.marks, node, mark, self._best(target))
@@ -347,10 +330,6 @@ class Registers:
         nodes, late = members(target.sets), self._batches.late
         up = self._peers.are_up(nodes)
         return tuple([is_up and node not in late for is_up, node in zip(up, nodes, strict=True)]) if late else up
-
-    def _tag(self, key: RegisterKey) -> int:
-        topology = self._peers.topology
-        return topology.meta_view(topology.partition_of_register(key)).tag
 
     def _target(self, key: RegisterKey) -> Target:
         topology = self._peers.topology
@@ -389,7 +368,7 @@ class Registers:
     async def _run(self, machine: Machine, deadline: float) -> Done | Retry:
         """Drive one round to its outcome. Of answers that come later only the marks of accepts count."""
         began, kind = self._clock.monotonic(), type(machine)
-        running = _Running(machine, self._accepts.send, self._keep_also)
+        running = _Running(machine, self._accepts.send, self._keep_also, self._alarms)
         running.begin(self._patience_s(kind), deadline - began)
         try:
             await running.finished
@@ -405,29 +384,35 @@ class Registers:
 
 
 class _Running:
-    """A round on its way, without a task for each call, and with one timer at a time: most of the work of a small
-    request is here. What it leaves has no cycles (`cli/serve.py`)."""
+    """A round on its way, without a task for each call or a timer of its own: most of the work of a small request is
+    here. What it leaves has no cycles (`cli/serve.py`)."""
 
-    __slots__ = ("_keep", "_loop", "_machine", "_patience_s", "_send", "_timer", "_until", "finished", "full")
+    __slots__ = (
+        "_alarms", "_is_stopped", "_keep", "_loop", "_machine", "_patience_s", "_send", "_until", "finished", "full"
+    )  # fmt: skip
 
-    def __init__(self, machine: Machine, send: Sender, keep: Callable[[Machine, NodeId, int], None]) -> None:
-        """keep: told of who accepts after the end, and his mark."""
+    def __init__(self, machine: Machine, send: Sender, keep: Keeper, alarms: Alarms) -> None:
+        """keep: told of who accepts after `stop`, and his mark."""
         self._loop = asyncio.get_running_loop()
         self._machine = machine
         self._send = send
         self._keep = keep
+        self._alarms = alarms
+        self._is_stopped = False
         self.finished: asyncio.Future[None] = self._loop.create_future()
         self.full: InsufficientStorage | None = None
 
     def begin(self, patience_s: float, left_s: float) -> None:
         """patience_s: how long a majority may take."""
         self._patience_s = patience_s
-        self._until = self._loop.time() + left_s
+        now = self._loop.time()
+        self._until = now + left_s
         self._advance(self._machine.start())
-        self._timer = self._loop.call_later(min(patience_s, max(0.0, left_s)), self._hedge)
+        self._alarms.set(self, min(now + patience_s, self._until))
 
     def stop(self) -> None:
-        self._timer.cancel()
+        self._is_stopped = True
+        self._alarms.clear(self)
 
     def _advance(self, sends: Sequence[Send]) -> None:
         if sends:
@@ -437,27 +422,30 @@ class _Running:
 
     def _told(self, node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
         if self.finished.done():
-            if isinstance(reply, RegAccepted):
-                self._keep(self._machine, node, reply.mark)
+            if isinstance(reply, RegAccepted) and reply.mark:
+                if self._is_stopped:
+                    self._keep(self._machine, node, reply.mark)
+                elif self._machine.marks:
+                    self._machine.marks[node] = reply.mark
             return
         try:
             if isinstance(reply, ObjstoreError):
                 if isinstance(reply, InsufficientStorage):
                     self.full = reply
                 self._advance(self._machine.fail(node))
-            else:
-                self._advance(self._machine.receive(node, reply, payload))
+            elif (sends := self._machine.receive(node, reply, payload)) or self._machine.outcome is not None:
+                self._advance(sends)
         except Exception as bug:
             if self.finished.done():
                 raise
             self.finished.set_exception(bug)
 
-    def _hedge(self) -> None:
-        left_s = self._until - self._loop.time()
-        if left_s <= 0:
+    def wake(self, now: float) -> None:
+        """A majority is late."""
+        if now >= self._until:
             self._end()
             return
-        self._timer = self._loop.call_later(min(self._patience_s, left_s), self._hedge)
+        self._alarms.set(self, min(now + self._patience_s, self._until))
         self._advance(self._machine.late())
 
     def _end(self) -> None:

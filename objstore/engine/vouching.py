@@ -70,10 +70,8 @@ class Vouching:
 
     def _listen(self, marks: Mapping[NodeId, int]) -> None:
         """Who writes much and reads nothing has to ask all the same; but not those on whom no copy rests."""
-        for node, mark in marks.items():
-            if 0 < self._copies.mark_of(node) < mark - BEHIND_MAX:
-                self._join(marks)
-                return
+        if self._copies.lags(marks, BEHIND_MAX):
+            self._join({node: mark for node, mark in marks.items() if self._copies.mark_of(node)})
 
     def peek(self, key: bytes, tag: int) -> Value | None:
         """The value as chosen at some moment of this call, if boards alone can tell."""

@@ -189,12 +189,15 @@ class ReadThrough:
         """`always`: also without a condition; of the newest version only."""
 
         async def settled(bucket_name: str, key: str, *rest: Any, **options: Any) -> Any:
-            condition = options.get("condition", ALWAYS)
-            if always or (condition is not ALWAYS and condition != ALWAYS):
-                await self._settle(bucket_name, key)
+            await self._settle(bucket_name, key)
             return await work(bucket_name, key, *rest, **options)
 
-        return cast(Work, settled)
+        def chosen(*arguments: Any, **options: Any) -> Awaitable[Any]:
+            condition = options.get("condition", ALWAYS)
+            needs_copy = always or (condition is not ALWAYS and condition != ALWAYS)
+            return (settled if needs_copy else work)(*arguments, **options)
+
+        return cast(Work, chosen)
 
     def _after_copies(self, work: Work) -> Work:
         """Of both keys."""

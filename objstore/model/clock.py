@@ -24,7 +24,7 @@ class Ballot(bytes):
 
     def __new__(cls, time: int, proposer: int) -> Ballot:
         """time: hybrid logical clock, Unix ms << 16 | counter. proposer: 48 bits of the process, 16 of numbers."""
-        return super().__new__(cls, _BALLOT.pack(time, proposer))
+        return bytes.__new__(cls, _BALLOT.pack(time, proposer))
 
     @classmethod
     def unpack(cls, raw: bytes) -> Ballot:
@@ -73,4 +73,8 @@ class BallotClock:
         return Ballot(self._last, self.proposer)
 
     def observe(self, ballot: Ballot) -> None:
-        self._last = max(self._last, ballot.time)
+        if ballot is not ZERO:
+            self.go_beyond(ballot.time)
+
+    def go_beyond(self, time: int) -> None:
+        self._last = max(self._last, time)

@@ -36,7 +36,7 @@ class RegisterKey(NamedTuple):
 
     def pack(self) -> bytes:
         """bucket (16 bytes), space (1 byte), name: sorts by bucket, space, name."""
-        return self.bucket + bytes((self.space,)) + self.name
+        return b"%b%c%b" % self
 
     @classmethod
     def unpack(cls, raw: bytes) -> RegisterKey:

@@ -97,6 +97,10 @@ class Topology:
             known = self._meta_views[partition] = self._meta_view(partition)
         return known
 
+    def tag_of(self, key: RegisterKey) -> int:
+        """That of its `meta_view`, which is the same for all unless the layout is changing."""
+        return 2 * self.epoch if self.map.next is None else self.meta_view(self.partition_of_register(key)).tag
+
     def _meta_view(self, partition: int) -> MetaView:
         current, new = self.map.current, self.map.next
         old_set = self.meta_owners(partition, current)

@@ -13,7 +13,8 @@ refused, for ever (INV-7). A register that was forgotten refuses whatever was bo
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+
+import msgspec
 
 from objstore.model import limits
 from objstore.model.clock import Ballot
@@ -21,7 +22,7 @@ from objstore.model.errors import Conflict, GivenUp, NotFound
 from objstore.model.records import OpRecord, Register, Value, encode, register_of
 
 
-class Outcome(NamedTuple):
+class Outcome(msgspec.Struct, frozen=True):
     """What a change function decides. body None: the value stays as it is."""
 
     result: bytes = b""  # remembered for retries; small
@@ -38,7 +39,7 @@ Change = Callable[[bytes], Outcome]
 Pure and repeatable: it may run several times."""
 
 
-class Decision(NamedTuple):
+class Decision(msgspec.Struct, frozen=True):
     """`value` None: nothing to write, but the value read must be known to be chosen before `result` or
     `error` may be told. `keep_data`: the inline data of the value read goes into the new value, or what `joined`
     makes of both. `above`: nothing is decided yet, as the ballot has to be above this time."""
@@ -102,6 +103,8 @@ def _ids_floor(register: Register) -> int:
 
 
 def _pruned(register: Register, newest: OpRecord) -> tuple[tuple[OpRecord, ...], int]:
+    if not register.ops:
+        return (newest,), register.ops_floor
     horizon = newest.ballot_time - (limits.OPS_KEPT_MS << 16)
     ops = (*register.ops, newest)
     kept = tuple(r for r in ops[-limits.OPS_KEPT_MAX :] if r.ballot_time >= horizon)

@@ -75,16 +75,17 @@ class Copies:
     def keep(self, key: bytes, tag: int, value: Value, marks: dict[NodeId, int], best: tuple[NodeId, ...] = ()) -> None:
         """`value` was reported, or accepted, by all in `marks`, who are a majority; 0: by one who did not say when.
         `best`: a majority that would rather be asked for changes, as soon as all of them have the value."""
-        self.drop(key)
+        if key in self._copies:
+            self.drop(key)
         if is_joint(tag) or not all(marks.values()):
             return
+        marks = _resting(marks, best)
         for node, mark in marks.items():
             if not self._follows(node, mark):
                 return
         weight = len(key) + len(value.listing) + len(value.state) + len(value.data) + _OBJECTS_BYTES
         if self._bytes + weight > self._bytes_max and not self._turnover.admits():
             return
-        marks = _resting(marks, best)
         self._copies[key] = Copy(tag, *value, tuple(marks), marks, weight)
         self._bytes += weight
         while self._bytes > self._bytes_max:
@@ -120,6 +121,14 @@ class Copies:
         """Since when it has to be asked for changes."""
         return self._heard.get(node, 0)
 
+    def lags(self, marks: Mapping[NodeId, int], by: int) -> bool:
+        """Whether one of these acceptors, on whom copies rest, has made more changes than that since it was heard."""
+        heard = self._heard
+        for node in marks:  # noqa: SIM110  a generator costs more than all else here
+            if node in heard and marks[node] - heard[node] > by:
+                return True
+        return False
+
     def hear(self, node: NodeId, since: int, answer: RegChanged) -> None:
         """What it says of the changes after the mark `since`, which was `mark_of` it. An answer that does not go on
         where the last one ended, as one of them came late, proves nothing."""
@@ -143,6 +152,6 @@ class Copies:
 
 def _resting(marks: dict[NodeId, int], best: tuple[NodeId, ...]) -> dict[NodeId, int]:
     """Those of `best` if all are there."""
-    if not best or not all([node in marks for node in best]):
+    if not best or not all(map(marks.__contains__, best)):
         return marks
     return {node: marks[node] for node in best}

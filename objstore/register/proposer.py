@@ -47,13 +47,13 @@ class Target(NamedTuple):
     sets: tuple[tuple[NodeId, ...], ...]
 
 
-class Send(NamedTuple):
+class Send(msgspec.Struct, frozen=True):
     node: NodeId
     request: Request
     payload: bytes = b""
 
 
-class Done(NamedTuple):
+class Done(msgspec.Struct, frozen=True):
     value: Value  # as it is chosen now; `data` is complete only where the round asked for it
     result: bytes = b""
     error: NotFound | Conflict | None = None
@@ -148,12 +148,13 @@ class _Round:
     def _accept(self, ballot: bytes, value: Value, done: Done, without: Collection[NodeId] = ()) -> list[Send]:
         self._phase = "accept"
         self._done = done
-        self._tracker = QuorumTracker(self.target.sets)
+        self._tracker.begin_anew()
         for node in without:
             self._tracker.failure(node)
         key, partition, tag, sets = self.target
         request = RegAccept(partition, tag, key, ballot, value.listing, value.state, self._marked)
-        return [Send(node, request, value.data) for node in members(sets) if node not in without]
+        data = value.data
+        return [Send(node, request, data) for node in members(sets) if node not in without]
 
     def _accept_reply(self, node: NodeId, reply: Reply) -> list[Send]:
         if not isinstance(reply, RegAccepted):

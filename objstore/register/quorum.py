@@ -47,6 +47,9 @@ class QuorumTracker:
         self._bit, self._sets = _votes(sets)
         self._good = self._bad = 0
 
+    def begin_anew(self) -> None:
+        self._good = self._bad = 0
+
     def success(self, node: NodeId) -> None:
         bit = self._bit.get(node, 0)
         self._good |= bit

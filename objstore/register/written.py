@@ -21,7 +21,7 @@ BYTES_MAX: Final = 32 * MIB
 _OBJECTS_BYTES: Final = 500  # what Python needs for an entry besides the bytes in it
 
 
-class _Next(msgspec.Struct, frozen=True, gc=False):  # there are many, and none is to be looked through for cycles
+class _Last(msgspec.Struct, frozen=True, gc=False):  # there are many, and none is to be looked through for cycles
     tag: int
     ballot: bytes
     listing: bytes
@@ -35,29 +35,30 @@ class Written:
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._next: OrderedDict[bytes, _Next] = OrderedDict()  # the oldest first
+        self._last: OrderedDict[bytes, _Last] = OrderedDict()  # the oldest first
 
     def keep(self, target: Target, ballot: Ballot, value: Value) -> None:
         """A majority has accepted `value` under `ballot`, which is ours."""
-        self.take(target)
-        following = ballot.following
-        if following is None:
-            return
+        if target.key in self._last:
+            self.take(target)
         weight = len(target.key) + len(value.listing) + len(value.state) + _OBJECTS_BYTES
-        self._next[target.key] = _Next(target.tag, following.pack(), value.listing, value.state, weight)
+        self._last[target.key] = _Last(target.tag, bytes(ballot), value.listing, value.state, weight)
         self._bytes += weight
         while self._bytes > self._bytes_max:
-            self._bytes -= self._next.popitem(last=False)[1].weight
+            self._bytes -= self._last.popitem(last=False)[1].weight
 
     def take(self, target: Target) -> Promised | None:
         """What the next value may be written under. It is gone then: a value that fails may be with some acceptor."""
-        taken = self._next.pop(target.key, None)
+        taken = self._last.pop(target.key, None)
         if taken is None:
             return None
         self._bytes -= taken.weight
-        promised = Promised(Ballot.unpack(taken.ballot), Value(taken.listing, taken.state, b""))
-        return promised if taken.tag == target.tag else None
+        ballot = Ballot.unpack(taken.ballot)
+        following = ballot.following
+        if following is None:
+            return None
+        return Promised(following, Value(taken.listing, taken.state, b"")) if taken.tag == target.tag else None
 
     def clear(self) -> None:
-        self._next.clear()
+        self._last.clear()
         self._bytes = 0

@@ -34,7 +34,7 @@ class Call:
 
     def __init__(self, actor: Proposer, machine: Machine, send: Send) -> None:
         self.actor, self.machine = actor, machine
-        self.node, self.request, self.data = send
+        self.node, self.request, self.data = send.node, send.request, send.payload
         self.open = True
         self.reply: Reply | None = None
         self.payload = b""

@@ -334,7 +334,7 @@ CANARIES = (
     Canary(
         "next value written twice",
         WRITTEN,
-        (Edit("taken = self._next.pop(target.key, None)", "taken = self._next.get(target.key)"),),
+        (Edit("taken = self._last.pop(target.key, None)", "taken = self._last.get(target.key)"),),
         "explorer",
         "INV-28: who failed to write the next value writes another one under the same ballot",
         limit=20_000,

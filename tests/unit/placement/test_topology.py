@@ -227,6 +227,13 @@ def test_in_a_transition_partitions_are_joint_until_they_are_synced() -> None:
     assert joint > 10
 
 
+def test_the_tag_of_a_register_is_that_of_its_partition() -> None:
+    keys = [RegisterKey(BucketId(bytes([number]) * 16), Space.OBJECT, b"key") for number in range(200)]
+    for found, tags in ((topology(cluster(8)), {6}), (transition(synced=(2, 9)), {7, 8})):
+        assert {found.tag_of(key) for key in keys} == tags
+        assert all(found.tag_of(key) == found.meta_view(found.partition_of_register(key)).tag for key in keys)
+
+
 def test_the_same_owners_in_other_slots_are_one_set() -> None:
     nodes = cluster(6)
     ids = tuple(n.id for n in nodes)
