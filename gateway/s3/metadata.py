@@ -33,7 +33,7 @@ def stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
             del kept["content-encoding"]
         elif len(of_object) < len(codings):
             kept["content-encoding"] = _text(",".join(of_object))
-    if USER_PREFIX not in "".join(headers):
+    if USER_PREFIX not in "".join(headers):  # most have none, and one look at all names is cheaper than one at each
         return kept
     user = {name: _text(value) for name, value in headers.items() if name.startswith(USER_PREFIX)}
     size = sum(len(name) - len(USER_PREFIX) + len(value.encode()) for name, value in user.items())

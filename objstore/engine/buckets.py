@@ -89,7 +89,7 @@ class Buckets:
         return known or await self.told(name, self.ask(name))
 
     def cached(self, name: str) -> BucketState | None:
-        """As `peek`."""
+        """As `get` without `fresh`. None: it would have to be read."""
         known = self._cache.get(name)
         return known.state if known is not None and self._clock.monotonic() < known.until else None
 

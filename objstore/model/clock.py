@@ -77,4 +77,5 @@ class BallotClock:
             self.go_beyond(ballot.time)
 
     def go_beyond(self, time: int) -> None:
+        """Ballots from now on are later than this ballot time."""
         self._last = max(self._last, time)
