@@ -97,7 +97,9 @@ class Surveyor:
         self._fragments.hurry()
 
     async def look(self, topology: Topology) -> bool:
-        """False: no member answers, so it says nothing of the data."""
+        """False: it is not to be shown. Either no member answers, so it says nothing of the data. Or replicas differ,
+        and none was heard before: only the next look tells a write on its way from one that they have missed."""
+        is_first = not self.stats
         self.stats = await self._ask_all(topology)
         self.inventory.set_cluster(topology, self.stats)
         self.inventory.begin_look()
@@ -105,10 +107,7 @@ class Surveyor:
         counters = (topology, {node: (stats.boot, stats.meta_changes) for node, stats in self.stats.items()})
         self.rests = counters == self._meta_rest
         if self.rests:
-            now = self._clock.monotonic()
-            for look in self._meta.values():
-                look.known_at = now
-            self.known_at = now
+            self.known_at = self._clock.monotonic()
         else:
             needed = await self._read_registers(counters)
             self._meta_rest = counters if all(look.rests for look in self._meta.values()) else None
@@ -124,7 +123,7 @@ class Surveyor:
         self.inventory.end_look()
         await self._judge()
         self.complete = True
-        return bool(self.stats)
+        return bool(self.stats) and not (is_first and any(look.suspects for look in self._meta.values()))
 
     async def _judge(self) -> None:
         while not self.inventory.is_judged:
@@ -179,7 +178,7 @@ class Surveyor:
                 look.known_at = now
 
         await in_parallel(WIDTH, due, one)
-        self.known_at = min(look.known_at for look in self._meta.values())
+        self.known_at = max(self.known_at, min(look.known_at for look in self._meta.values()))
         return needed
 
     async def _due(self, counters: _Counters, now: float) -> dict[int, tuple[NodeId, ...]]:

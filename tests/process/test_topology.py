@@ -6,7 +6,6 @@ import json
 import os
 import subprocess
 import sys
-import time
 from pathlib import Path
 from typing import Any
 
@@ -44,18 +43,6 @@ class Operator:
     def apply(self, *flags: str, code: int = 0) -> str:
         revision = self.json("plan", "show")["revision"]
         return self.run("plan", "apply", "--if-rev", str(revision), *flags, code=code)
-
-    def apply_when_safe(self, within_s: float = 30.0) -> None:
-        """The first look of a new repairer cannot tell a write on its way from one that two replicas have missed, and
-        says that its object has nothing to spare. Then an operator waits, as he is told."""
-        until = time.monotonic() + within_s
-        while time.monotonic() < until:
-            process = self.start("plan", "apply", "--if-rev", str(self.json("plan", "show")["revision"]))
-            _, err = process.communicate(timeout=120)
-            if process.returncode == 0:
-                return
-            assert "no shard to spare" in err, err
-        self.apply()
 
 
 def fill(cluster: LocalCluster, count: int) -> Any:
@@ -128,7 +115,7 @@ def test_nodes_come_and_go_under_load_with_kills_in_between(tmp_path: Path) -> N
             command.kill()
             command.communicate()
             if operator.json("plan", "show")["state"] == "staged":
-                operator.apply_when_safe()
+                operator.apply()
             operator.run("plan", "wait", "--timeout", "90")
             cluster.add_node("n11")
             cluster.kill("n5")

@@ -269,6 +269,34 @@ def test_under_load_no_object_ever_looks_damaged() -> None:
     run(main, 22)
 
 
+def test_a_new_leader_shows_no_write_on_its_way_as_one_that_replicas_have_missed() -> None:
+    async def main() -> None:
+        async with MappedCluster(22) as sim:
+            await sim.engines[0].create_bucket("b")
+            looker = Looker(sim)
+            await looker.look()
+            assert looker.directory.topology is not None
+
+            async def load(name: int) -> None:
+                while True:
+                    await put(sim, f"k{name}", 100)
+
+            loads = [asyncio.create_task(load(name)) for name in range(8)]
+            withheld = 0
+            for _ in range(10):
+                new = Surveyor(looker.calls, SimClock(sim.loop), sim.code)
+                if not await new.look(looker.directory.topology):
+                    withheld += 1
+                    await asyncio.sleep(0.5)
+                    assert await new.look(looker.directory.topology), "one look more, however busy"
+                assert sum(new.inventory.tally.histogram[:6]) == 0, new.inventory.tally.histogram
+            assert withheld
+            for task in loads:
+                task.cancel()
+
+    run(main, 22)
+
+
 def test_a_node_that_does_not_answer_holds_nothing_at_once_and_everything_when_it_is_back() -> None:
     async def main() -> None:
         async with MappedCluster(23) as sim:
