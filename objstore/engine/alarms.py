@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextvars import Context
 from math import inf
 from typing import Protocol
 
@@ -19,6 +20,7 @@ class Alarms:
         self._set: dict[Sleeper, float] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
+        self._context = Context()  # of no request: who is woken need not be who wound the timer
 
     def set(self, sleeper: Sleeper, at: float) -> None:
         self._set[sleeper] = at
@@ -34,7 +36,7 @@ class Alarms:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_at = at
-        self._timer = asyncio.get_running_loop().call_at(at, self._ring) if at < inf else None
+        self._timer = asyncio.get_running_loop().call_at(at, self._ring, context=self._context) if at < inf else None
 
     def _ring(self) -> None:
         now = max(self._timer_at, asyncio.get_running_loop().time())

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from objstore.engine.alarms import Alarms
+from objstore.model.context import begin_request, current_request
 from tests.sim.loop import Deadlock, run
 
 
@@ -65,3 +66,14 @@ def test_no_timer_is_left_without_an_alarm() -> None:
 
     with pytest.raises(Deadlock):  # at once: a timer would have it run out of time
         run(main, 0, within_s=10)
+
+
+def test_who_is_woken_does_not_log_for_the_request_that_wound_the_timer() -> None:
+    async def main() -> None:
+        alarms, now, seen = Alarms(), asyncio.get_running_loop().time(), []
+        begin_request("the first")
+        alarms.set(Sleeper(lambda now: seen.append(current_request())), now + 1)
+        await asyncio.sleep(2)
+        assert seen == [""]
+
+    run(main, 0)
