@@ -11,6 +11,7 @@ reads          their bytes for others, from the page cache or past it
 index          rows that say where a fragment is; claims: changes of one fragment follow each other
                fragment_rows: reading and changing them, while some wait behind the journal
 sealed         the key-value store, believed only after it verified; damage: one that did not is set aside
+               presence: which rows are certainly not in it
 volumes        append-only files and their space; space: who may still use it; budget: bytes at work at once
 commit         group commit: one sync per volume and of the journal per batch; rows may follow later
 pace           whether work is quick enough for the event loop, by how long it took before

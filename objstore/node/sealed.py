@@ -14,12 +14,13 @@ goes on after that may have forgotten a promise.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from array import array
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 
 import xxhash
 
+from objstore.node.presence import Presence
 from objstore.ports import KV, DamagedKV, Rows, Write
 
 TABLE = "seal"
@@ -28,7 +29,6 @@ _SUM = b"sum"
 _MASK = (1 << 64) - 1
 _PAGE = 1024
 _BEHIND_ALL = b"\xff" * 64
-_GAPS_MAX = 8192  # about as many new rows may wait for a commit
 
 
 def _nobody(damage: DamagedKV) -> None:
@@ -44,10 +44,8 @@ class SealedKV:
         self._counted = frozenset(counted)
         self._on_damage = on_damage
         self._damage = ""
-        # (table, key, key) of rows that were found to be neighbours since the last commit, in order; None during one.
-        # Nothing between them is looked for again: not by that commit, nor the next keys of who names objects in order.
-        # Who adds one took the list before he read, so what is read beside a commit is in a list that has gone.
-        self._gaps: list[tuple[str, bytes, bytes]] | None = []
+        # Of counted tables, from `check` on: its sum proves that it saw every row. A commit adds before it writes.
+        self._presence: Presence | None = None
         # No key of these tables is higher, not even during a commit. Ids of fragments and their places rise with time,
         # so most that are new need no search.
         self._tops: dict[str, bytes] = {}
@@ -59,20 +57,13 @@ class SealedKV:
         self._sum = int.from_bytes(raw or b"", "big")
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        gaps = self._gaps
-        if not self._damage:
+        if not self._damage and table in self._counted:
             if key > self._tops.get(table, key):
                 return None
-            if gaps:
-                of, low, high = gaps[bisect_left(gaps, (table, key)) - 1]
-                if low < key < high and of == table:
-                    return None
+            if self._presence is not None and self._presence.lacks(_name(table, key)):
+                return None
         rows = self._near(table, key)
-        if rows and rows[0][0] == key:
-            return rows[0][1][:-SEAL_BYTES]
-        if rows and key < rows[-1][0] and gaps is not None and len(gaps) < _GAPS_MAX and table in self._counted:
-            insort(gaps, (table, rows[0][0] if rows[0][0] < key else b"", rows[-1][0]))
-        return None
+        return rows[0][1][:-SEAL_BYTES] if rows and rows[0][0] == key else None
 
     def near(self, table: str, key: bytes) -> Rows:
         return _cut(self._near(table, key))
@@ -129,7 +120,8 @@ class SealedKV:
         tops = dict(self._tops)
         sealed: list[Write] = []
         for table, key, value in writes:
-            weight = 0 if value is None else _weight(table, key, value)
+            name = _name(table, key)
+            weight = 0 if value is None else xxhash.xxh3_64_intdigest(value, name)
             sealed.append((table, key, None if value is None else value + weight.to_bytes(SEAL_BYTES)))
             if table in self._counted:
                 at = table, key
@@ -141,18 +133,17 @@ class SealedKV:
                 total += weight - before
                 if key > tops.get(table, key):
                     tops[table] = key
+                if self._presence is not None:
+                    self._presence.add(name)
         self._tops = tops
         total &= _MASK
         if weights:
             value = total.to_bytes(8, "big")
             sealed.append((TABLE, _SUM, value + _weight(TABLE, _SUM, value).to_bytes(SEAL_BYTES)))
-        self._gaps = None
         try:
             self._kv.commit(sealed)
         except DamagedKV as damage:
             raise self._damaged(damage) from None
-        finally:
-            self._gaps = []
         self._sum = total
 
     def usage(self) -> tuple[int, int]:
@@ -162,31 +153,37 @@ class SealedKV:
         except DamagedKV as damage:
             raise self._damaged(damage) from None
 
-    def check(self, also: Iterable[str] = ()) -> None:
-        """Read all that is counted, and of other tables those named. Raises DamagedKV. Blocking, before use."""
-        total = 0
+    def check(self, also: Iterable[str] = (), *, remember: bool = False) -> None:
+        """Read all that is counted, and of other tables those named. Raises DamagedKV. Blocking, before use.
+
+        `remember` which rows there are: from then on most of those that are not there are not looked for."""
+        total, names = 0, array("Q")
         for table in sorted(self._counted):
-            total += sum(_weight_of(raw) for raw in self._verified(table))
+            for rows in self._verified(table):
+                total += sum([int.from_bytes(raw[-SEAL_BYTES:]) for _, raw in rows])
+                if remember:
+                    names.extend([_name(table, key) for key, _ in rows])
         for table in also:
             for _ in self._verified(table):
                 pass
         if total & _MASK != self._sum:
             raise self._damaged(DamagedKV("rows are missing, or are not the newest"))
+        self._presence = Presence(names) if remember else None
 
     def close(self) -> None:
         self._kv.close()
 
-    def _verified(self, table: str) -> Iterable[bytes]:
-        """Rows with their seals, and in their order."""
+    def _verified(self, table: str) -> Iterable[Rows]:
+        """Pages of rows with their seals, and in their order."""
         last = b""
         try:
             while rows := self._kv.scan(table, last + b"\x00" if last else b"", limit=_PAGE):
                 _verify(table, rows)
-                for key, raw in rows:
+                for key, _ in rows:
                     if key <= last:
                         raise DamagedKV(f"rows of {table} are not in order")
                     last = key
-                    yield raw
+                yield rows
         except DamagedKV as damage:
             raise self._damaged(damage) from None
 
@@ -216,13 +213,13 @@ def _cut(rows: Rows) -> Rows:
 
 def _weight(table: str, key: bytes, value: bytes) -> int:
     """The seal of a row, as a number."""
-    return xxhash.xxh3_64_intdigest(value, xxhash.xxh3_64_intdigest(key, _seed(table)))
+    return xxhash.xxh3_64_intdigest(value, _name(table, key))
+
+
+def _name(table: str, key: bytes) -> int:
+    return xxhash.xxh3_64_intdigest(key, _seed(table))
 
 
 @cache
 def _seed(table: str) -> int:
     return xxhash.xxh3_64_intdigest(table.encode())
-
-
-def _weight_of(raw: bytes) -> int:
-    return int.from_bytes(raw[-SEAL_BYTES:], "big")

@@ -107,6 +107,7 @@ async def open_node(
 
     def recover() -> Parts:
         kv = SealedKV(raw, COUNTED, on_damage=on_damage)
+        kv.check(remember=True)
         found = identity.establish(disk, kv, cluster_id, partition_bits, fresh_id)
         # What nothing needs any more may fill a file: on a small node that must not be all there is.
         file_bytes = min(record_file_bytes, capacity_bytes // RECORD_FILES_MIN)
@@ -114,8 +115,7 @@ async def open_node(
         records = begun(disk, cluster_id, found.node_id, partial(random.bytes, SALT_BYTES))
         volumes = Volumes(disk, volume_bytes=volume_bytes)
         commits = GroupCommit(kv, volumes, records, ending, Pace(quick_s, clock.monotonic, starved_s))
-        room = Room(capacity_bytes, reserve_bytes, thresholds or Thresholds())
-        life = int.from_bytes(random.bytes(7), "big")
+        room, life = Room(capacity_bytes, reserve_bytes, thresholds or Thresholds()), int.from_bytes(random.bytes(7))
         return recover_parts(found, disk, kv, clock, records, volumes, commits, room, quick_s, life)
 
     try:

@@ -319,11 +319,16 @@ CANARIES = (
         "what was absent stays absent",
         SEALED,
         (
-            Edit("        self._gaps = None\n", "        gaps = self._gaps\n"),
-            Edit("self._gaps = []", "self._gaps = gaps"),
+            Edit("self._presence.add(name)", "pass"),
+            Edit(
+                "        self._sum = total\n",
+                "        self._sum = total\n"
+                "        for at in weights if self._presence else ():\n"
+                "            self._presence.add(_name(*at))\n",
+            ),
         ),
         "pytest tests/unit/node/test_sealed.py",
-        "INV-16: a row that is replaced still counts in the sum of all seals, and a sound index is called damaged",
+        "INV-16: a row that a running commit has put into the store is told as absent",
         limit=1,
     ),
     Canary(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from itertools import product
 from random import Random
 
@@ -10,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from objstore.node import sealed
+from objstore.node import presence, sealed
 from objstore.node.sealed import SealedKV
 from objstore.ports import DamagedKV, Rows, Write
 from tests.sim.kv import SimKV
@@ -117,42 +116,46 @@ def test_a_commit_that_failed_changes_nothing() -> None:
 
 
 class Watched(SimKV):
-    """Tells what is looked for, and lets a commit come between a look and its answer."""
+    """Tells what is looked for."""
 
     def __init__(self) -> None:
         super().__init__(TABLES)
         self.looks: list[bytes] = []
-        self.after_look: Callable[[], None] = lambda: None
 
     def near(self, table: str, key: bytes) -> Rows:
         self.looks.append(key)
-        found = super().near(table, key)
-        then, self.after_look = self.after_look, lambda: None
-        then()
-        return found
+        return super().near(table, key)
 
 
-def test_what_was_found_absent_is_not_looked_for_again_by_the_next_commit() -> None:
+def test_once_all_rows_were_seen_only_those_that_were_ever_there_are_looked_for() -> None:
     raw = Watched()
+    SealedKV(raw, COUNTED).commit([("a", b"c", b"1"), ("a", b"z", b"2"), ("b", b"e", b"3"), ("b", b"z", b"4")])
     kv = SealedKV(raw, COUNTED)
-    kv.commit([("a", b"z", b"")])
-    for value in (b"first", b"second"):
-        kv.get("a", b"k")
-        raw.looks.clear()
-        kv.commit([("a", b"k", value), ("a", b"l", value)])
-        assert raw.looks == ([] if value == b"first" else [b"k", b"l"])
-        SealedKV(raw, COUNTED).check()
-
-
-def test_between_two_neighbours_one_look_is_enough() -> None:
-    raw = Watched()
-    kv = SealedKV(raw, COUNTED)
-    kv.commit([("a", b"c", b"1"), ("a", b"m", b"2"), ("a", b"z", b"3"), ("b", b"e", b"4"), ("b", b"z", b"5")])
+    kv.check(remember=True)
     raw.looks.clear()
-    keys = b"d", b"e", b"m", b"l", b"c", b"n", b"y", b"b", b"a", b"f"
-    assert [kv.get("a", key) for key in keys] == [None, None, b"2", None, b"1", None, None, None, None, None]
-    assert raw.looks == [b"d", b"m", b"c", b"n", b"b"]
-    assert kv.get("b", b"e") == b"4", "it is another table"
+    kv.commit([("a", b"m", b"5"), ("large", b"d", b"6")])
+    assert [kv.get("a", key) for key in (b"b", b"c", b"d", b"e", b"m", b"n")] == [None, b"1", None, None, b"5", None]
+    assert raw.looks == [b"c", b"m"]
+    assert (kv.get("b", b"e"), kv.get("large", b"d")) == (b"3", b"6")
+
+
+def test_a_row_that_the_check_has_missed_is_not_taken_for_absent() -> None:
+    raw, rows = filled()
+    kv, key = SealedKV(raw, COUNTED), sorted(rows)[4]
+    raw.commit([("a", key, None)])
+    with pytest.raises(DamagedKV):
+        kv.check(remember=True)
+    with pytest.raises(DamagedKV):
+        kv.get("a", key)
+
+
+def test_few_absent_rows_are_looked_for_however_many_there_were_at_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(presence, "BYTES_MIN", 1)
+    chance = Random(0)
+    there = [chance.getrandbits(64) for _ in range(10_000)]
+    seen = presence.Presence(there)
+    assert not any(map(seen.lacks, there))
+    assert sum(seen.lacks(chance.getrandbits(64)) for _ in range(10_000)) > 9_600
 
 
 @pytest.mark.parametrize("ends_at", [b"b", b"n"])
@@ -171,6 +174,7 @@ def test_a_row_is_there_as_soon_as_the_store_has_it(monkeypatch: pytest.MonkeyPa
     raw = Watched()
     kv, commit, seen = SealedKV(raw, COUNTED), raw.commit, []
     kv.commit([("a", b"z", b"")])
+    kv.check(remember=True)
 
     def slowly(writes: list[Write]) -> None:
         seen.append(kv.get("a", b"k"))
@@ -180,16 +184,6 @@ def test_a_row_is_there_as_soon_as_the_store_has_it(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(raw, "commit", slowly)
     kv.commit([("a", b"k", b"new")])
     assert seen == [None, b"new"]
-
-
-def test_what_was_found_absent_beside_a_commit_may_have_come_with_it() -> None:
-    raw = Watched()
-    kv = SealedKV(raw, COUNTED)
-    kv.commit([("a", b"z", b"")])
-    raw.after_look = lambda: kv.commit([("a", b"k", b"first")])
-    assert kv.get("a", b"k") is None
-    kv.commit([("a", b"k", b"second")])
-    SealedKV(raw, COUNTED).check()
 
 
 def test_what_lies_behind_all_rows_is_not_looked_for() -> None:
@@ -231,7 +225,7 @@ def test_it_is_a_store_like_any_other(batches: list[list[Write]], seed: int) -> 
         plain.commit(batch)
         if chance.random() < 0.5:
             kv = SealedKV(raw, COUNTED)
-        kv.check(also=["large"])
+        kv.check(also=["large"], remember=chance.random() < 0.7)
     for table in TABLES[:3]:
         assert kv.scan(table, b"") == plain.scan(table, b"")
         assert kv.window(table, b"b", b"k", limit=2) == plain.window(table, b"b", b"k", limit=2)
