@@ -6,7 +6,7 @@ only promised appear to those who ask for promises, and nowhere else: nobody acc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from objstore.model import limits
 from objstore.model.errors import InvalidRequest
@@ -34,6 +34,7 @@ from objstore.wire.messages import (
     Reply,
 )
 
+LATER_MAX = 512  # changes told unasked: they are read on the event loop. Who lacks some sees it by the digest
 _NO_PAGE = Page(b"")
 _AHEAD = 8  # read that many more rows than asked for, since some do not count
 
@@ -86,21 +87,29 @@ def read_many(
     return RegStates(states, list(map(len, datas))), b"".join(datas)
 
 
-def look_at(request: RegLook, totals: Totals, find: Callable[[bytes], Held]) -> RegLooked:
-    """`find`: by place, as it is durable. InvalidRequest when the answer would be too long."""
+def look_at(request: RegLook, totals: Totals, find: Callable[[bytes], Held], changed: Iterable[bytes]) -> RegLooked:
+    """`find`: by place, as it is durable. `changed`: places, after the mark of the request. InvalidRequest when the
+    answer would be too long."""
     if len(request.partitions) != len(request.keys):
         raise InvalidRequest("RegLook: its lists differ in length")
+    by_partition: dict[int, set[bytes]] = {partition: set() for partition in request.partitions}
+    starts = tuple([rows.place_of(partition, b"") for partition in by_partition])
+    for place in [place for place in changed if place.startswith(starts)][:LATER_MAX]:
+        by_partition[int.from_bytes(place[:2])].add(place[2:])
+    later: list[list[bytes]] = []
     ballots = bytearray()
     states: list[bytes] = []
     for partition, keys in zip(request.partitions, request.keys, strict=True):
-        for key in keys:
+        later.append(sorted(by_partition[partition].difference(keys)))
+        for key in keys + later[-1]:
             held = find(rows.place_of(partition, key))
             ballots += held.acceptor.accepted
             states.append(held.state)
     if sum(map(len, states)) > limits.SCAN_BYTES_MAX:
         raise InvalidRequest("RegLook: these registers are too long to be told at once")
     counts = [totals.counts[partition] for partition in request.partitions]
-    return RegLooked(counts, [totals.digests[partition] for partition in request.partitions], bytes(ballots), states)
+    digests = [totals.digests[partition] for partition in request.partitions]
+    return RegLooked(counts, digests, bytes(ballots), states, tuple(later))
 
 
 def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> list[Page]:

@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import asyncio
 from array import array
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 
 import msgspec
 from msgspec.structs import replace
@@ -25,7 +27,7 @@ from objstore.model.errors import InvalidRequest, ObjstoreError
 from objstore.model.records import register_of
 from objstore.node import register_rows as rows
 from objstore.node.absent import AbsentRegisters
-from objstore.node.changed import Changed
+from objstore.node.changed import KEPT, Changed
 from objstore.node.commit import GroupCommit, Planned
 from objstore.node.journal_format import encode_drop, encode_fence, encode_forget
 from objstore.node.pace import Pace
@@ -87,6 +89,7 @@ class RegisterStore:
         self._queued: dict[bytes, Held] = {}  # place -> newest state that is not durable yet
         self._recent = Recent()
         self.changed = changed
+        self._places: deque[bytes] = deque(maxlen=KEPT)  # of the last of these changes
         self._dropping: dict[int, int] = {}  # partition -> drops not durable yet
         self._fencing: dict[int, int] = {}  # partition -> fences not durable yet
         self._fences = array("Q", bytes(8 * partitions))
@@ -302,7 +305,8 @@ class RegisterStore:
     def look(self, request: RegLook, payload: Buffer) -> _Answer:
         for partition in request.partitions:
             self._fence(partition)
-        return look_at(request, self.totals, partial(self._durable, with_data=False)), b""
+        changed = islice(reversed(self._places), len(self.changed.since(request.since) or ()))
+        return look_at(request, self.totals, partial(self._durable, with_data=False), changed), b""
 
     # --- forgetting (INV-11) -------------------------------------------------------------------------------
 
@@ -463,6 +467,7 @@ class RegisterStore:
             self._queued[step.place] = step.after
             if step.before.acceptor.accepted != step.after.acceptor.accepted:
                 self.changed.add(step.place[2:])
+                self._places.append(step.place)
         return done
 
     def _settled(self, steps: list[Step], error: ObjstoreError | None) -> None:

@@ -1,6 +1,7 @@
 """Registers that changed lately, as nodes tell, so that the survey reads these alone and not all of their partitions.
 
 Nothing depends on their being all: what was loaded must have the digest that its partition has, or all of it is read.
+Under load more has always changed between the news and the reading, so a node tells of that too, with its digest.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ class Part(NamedTuple):
 
     found: Sequence[StateOf]
     whole: Digest
+    later: Sequence[bytes] = ()  # keys among them that it was not asked for
 
 
 class FollowedRegisters:
@@ -81,6 +83,10 @@ class FollowedRegisters:
         """Whether some registers are known to have changed, and not too many."""
         return 0 < len(self._changed.get(partition, ())) <= KEYS_MAX
 
+    def has_many(self, partition: int) -> bool:
+        """Whether they are worth a message, and better read before they are too many."""
+        return PAGE_KEYS <= len(self._changed.get(partition, ())) <= KEYS_MAX
+
     def pages(self, partitions: Iterable[int]) -> Iterator[list[int]]:
         """So many at a time that it does not hold up a node."""
         page: list[int] = []
@@ -97,12 +103,14 @@ class FollowedRegisters:
     async def read(self, node: NodeId, partitions: Sequence[int]) -> list[Part]:
         """What is known to have changed there; raises an ObjstoreError."""
         keys = [[*self._changed[partition]] for partition in partitions]
-        request = RegLook([*partitions], keys)
+        request = RegLook([*partitions], keys, self._marks.get(node, 0))
         reply, _ = await ask(self._calls, node, request, RegLooked, timeout_s=limits.RPC_TIMEOUT_S)
+        later = reply.later or ([],) * len(keys)  # an older release tells none
+        keys = [asked + more for asked, more in zip(keys, later, strict=True)]
         ballots = (reply.ballots[at : at + 16] for at in range(0, len(reply.ballots), 16))
         states = map(StateOf, chain(*keys), ballots, reply.states)
-        digests = zip(reply.counts, reply.digests, strict=True)
-        return [Part([*islice(states, len(some))], whole) for some, whole in zip(keys, digests, strict=True)]
+        found = [[*islice(states, len(some))] for some in keys]
+        return [*map(Part, found, zip(reply.counts, reply.digests, strict=True), later)]
 
     def loaded(self, partition: int, unchanged: Iterable[bytes] = ()) -> None:
         """`unchanged`: what was found as it was known. It may have been on its way to the disk, so it is read once
@@ -111,6 +119,21 @@ class FollowedRegisters:
         again = {key: True for key in unchanged if not before.get(key, True)}
         if again:
             self._changed[partition] = again
+
+    def follow(self, partition: int, keys: Iterable[bytes]) -> None:
+        """Read these next time too: owners differ in them, and who never gets one will not tell of it."""
+        for key in keys:
+            self._changed.setdefault(partition, {}).setdefault(key, True)
+
+
+def evened(parts: Mapping[NodeId, Part], known: Mapping[bytes, Record]) -> dict[NodeId, Part]:
+    """All with the same keys: who has not told of one holds it as it is known, if his digest says so."""
+    later = {key: known[key].ballot if key in known else NONE for part in parts.values() for key in part.later}
+    alike: dict[NodeId, Part] = {}
+    for node, part in parts.items():
+        untold = sorted(later.keys() - part.later)
+        alike[node] = Part([*part.found, *[StateOf(key, later[key], b"") for key in untold]], part.whole)
+    return alike
 
 
 def digest_of(known: Mapping[bytes, Record]) -> Digest:

@@ -3,9 +3,9 @@
 One look: change counters of all nodes, registers that changed, counters again, fragments that came and went, then
 judging. Registers come before fragments on purpose: whatever was committed when the registers were read has its
 fragments on disk when nodes tell of them, so a fresh object never looks damaged. Partitions are read whole where nodes
-cannot tell what has changed there; one that changes all the time every BUSY_S only, and the rarer the longer that
-takes, unless an object just seen needs it. Where all counters are what they were when nothing was left to read, a look
-is over with that.
+cannot tell what has changed there. One that changes all the time is read when many of its registers have, or every
+BUSY_S, and the rarer the longer that takes, unless an object just seen needs it. Where all counters are what they were
+when nothing was left to read, a look is over with that.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
 from objstore.ports import Clock
 from objstore.register.acceptor import NONE
-from objstore.repair.following import Digest, FollowedRegisters, Part, digest_of, turned
+from objstore.repair.following import Digest, FollowedRegisters, Part, digest_of, evened, turned
 from objstore.repair.fragment_survey import FragmentSurvey
 from objstore.repair.inventory import Inventory
 from objstore.repair.last_read import LastRead
@@ -64,6 +64,8 @@ class Dispute:
 class _Meta(LastRead):
     digest: tuple[int, int] | None = None  # of what is loaded; None: nobody knows
     suspects: dict[bytes, bytes] = field(default_factory=dict)  # key -> newest ballot that somebody lacked
+    is_early: bool = False  # for a reading of all of it; what is known to have changed may be read
+    is_guessed: bool = False  # owners count as lagging only because they were not heard before
     heard: tuple[NodeId, ...] = ()  # owners that answered in the last look
     known_at: float = float("-inf")  # what is loaded is not older: a majority said so then
 
@@ -150,19 +152,23 @@ class Surveyor:
     async def _read_registers(self, counters: _Counters) -> dict[int, None]:
         """Load what changed. Returns the data partitions that blobs not seen before are in."""
         topology, now = counters[0], self._clock.monotonic()
-        due = await self._due(counters, now)
         await self._registers.hear(topology, self.stats)
+        due = await self._due(counters, now)
         digests = await self._digests(due)
         needed: dict[int, None] = {}
         changed = await self._ask_for_changed(topology, due, digests)
         put_off, self._put_off = self._put_off, set()
 
         async def one(partition: int) -> None:
-            parts = changed.get(partition, {})
-            if parts and not self._is_all(partition, parts):
-                if partition not in put_off:
+            look = self._meta[partition]
+            parts = evened(changed.get(partition, {}), self.inventory.records.get(partition, {}))
+            is_all = bool(parts) and self._is_all(partition, parts)
+            if look.is_early and not is_all:
+                return
+            if parts and not is_all:
+                if partition not in put_off and not look.is_guessed:
                     self._put_off.add(partition)
-                    self._meta[partition].signature = None  # more has changed just now: the next look knows it
+                    look.signature = None  # more has changed just now: the next look knows it
                     return
                 parts = {}
             began = self._clock.monotonic()
@@ -171,7 +177,7 @@ class Surveyor:
             except ObjstoreError as error:
                 log.debug("survey: registers of partition %d: %s", partition, error)
                 return
-            look = self._meta[partition]
+            self._registers.follow(partition, look.suspects)
             look.signature, look.at = look.seen if complete else None, now
             look.took_s = self._clock.monotonic() - began
             if self._is_majority(topology, partition, [n for n in due[partition] if (n, partition) in digests]):
@@ -195,10 +201,11 @@ class Surveyor:
             view = topology.meta_view(partition)
             answering = tuple(node for node in view.sets[0] if node in self.stats)
             signature = (view.tag, *((n, *self._meta_counter(n, partition)) for n in answering))
-            if look.due(signature, now):
-                due[partition] = answering
-            elif signature == look.signature:
+            look.is_early = not look.due(signature, now)
+            if signature == look.signature:
                 look.known_at = now
+            elif not look.is_early or self._registers.has_many(partition):
+                due[partition] = answering
         self._meta_seen = counters
         return due
 
@@ -217,6 +224,7 @@ class Surveyor:
             for node in owners if len(seen) > 1 else (owners[partition % len(owners)],):
                 asked.setdefault(node, []).append(partition)
         found: dict[int, dict[NodeId, Part]] = {}
+        failed: set[int] = set()
 
         async def one(question: tuple[NodeId, Sequence[int]]) -> None:
             node, partitions = question
@@ -224,13 +232,14 @@ class Surveyor:
                 parts = await self._registers.read(node, partitions)
             except ObjstoreError as error:
                 log.debug("survey: changed registers on node %s: %s", node, error)
+                failed.update(partitions)
                 return
             for partition, part in zip(partitions, parts, strict=True):
                 found.setdefault(partition, {})[node] = part
 
         questions = [(node, page) for node, partitions in asked.items() for page in self._registers.pages(partitions)]
         await in_parallel(WIDTH, questions, one)
-        return found
+        return {partition: parts for partition, parts in found.items() if partition not in failed}
 
     def _meta_counter(self, node: NodeId, partition: int) -> tuple[int, int]:
         stats = self.stats[node]
@@ -274,25 +283,25 @@ class Surveyor:
         look = self._meta[partition]
         answering = [node for node in owners if (node, partition) in digests]
         seen = [digests[node, partition] for node in answering]
-        heard, look.heard = look.heard, tuple(answering)
+        heard, look.heard, look.is_guessed = look.heard, tuple(answering), False
         if not answering:
             self.disputes.pop(partition, None)
             self.inventory.set_replicas(partition, 0, {})
             return False
         agreed = seen[0] if all(one == seen[0] for one in seen) else None
         is_majority = self._is_majority(topology, partition, answering)
-        sources = answering[:1] if agreed is not None else answering
         lagging: dict[bytes, int] = {}
         if agreed is not None and agreed == look.digest:
             pass
-        elif len(changed) >= len(sources):
+        elif changed:
             ballots = {
-                node: {key: ballot for key, ballot, _ in part if ballot != NONE} for node, (part, _) in changed.items()
+                node: {key: ballot for key, ballot, _ in part.found if ballot != NONE} for node, part in changed.items()
             }
             lagging = self._load_lags(partition, ballots, heard)
             self._take_changed(topology, partition, changed, needed)
         else:
             tag = topology.meta_view(partition).tag
+            sources = answering[:1] if agreed is not None else answering
             ballots = {node: await self._ballots(node, partition, tag) for node in sources}
             look.digest = None  # whatever happens meanwhile, what is loaded no longer belongs to it
             lagging = self._load_lags(partition, ballots, heard)
@@ -310,13 +319,13 @@ class Surveyor:
     def _is_all(self, partition: int, changed: Mapping[NodeId, Part]) -> bool:
         """Whether these owners hold what is loaded but for what has changed."""
         digest, known = self._meta[partition].digest, self.inventory.records.get(partition, {})
-        return digest is not None and all(turned(digest, known, part) == whole for part, whole in changed.values())
+        return digest is not None and all(turned(digest, known, one.found) == one.whole for one in changed.values())
 
     def _take_changed(
         self, topology: Topology, partition: int, changed: Mapping[NodeId, Part], needed: dict[int, None]
     ) -> None:
         look, known = self._meta[partition], self.inventory.records.get(partition, {})
-        found = chain.from_iterable(part for part, _ in changed.values())
+        found = chain.from_iterable(part.found for part in changed.values())
         newest = {one.key: one for one in sorted(found, key=attrgetter("ballot"))}
         held = {key: known[key].ballot if key in known else NONE for key in newest}
         # What only a silent owner has accepted stays known; a register that all have forgotten does not.
@@ -366,7 +375,7 @@ class Surveyor:
                 disputes.append(Dispute(key, ballot, source, lagging))
                 lags[key] = len(lagging)
             elif unheard := sum(node not in heard for node in lagging):
-                lags[key] = unheard
+                lags[key], look.is_guessed = unheard, True
         if suspects:
             look.seen = None  # look again next time, changed or not
         look.suspects = suspects

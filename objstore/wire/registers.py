@@ -261,19 +261,22 @@ class RegDigested(Message, frozen=True):
 
 class RegLook(Message, frozen=True):
     """What is accepted (and durable) of these few registers, by partition, and how is each partition at that moment?
-    Neither their data nor any others are read."""
+    Their data are not read. `since`: a mark; what was changed in these partitions after it is told too."""
 
     partitions: list[Partition]
     keys: list[list[Key]]
+    since: Count = 0
 
 
 class RegLooked(Message, frozen=True):
-    """`counts`, `digests`: as RegDigested. `ballots`: 16 bytes for each key, zeros if nothing is accepted."""
+    """`counts`, `digests`: as RegDigested. `ballots`: 16 bytes for each key, zeros if nothing is accepted. `later`: by
+    partition, keys that were not asked for; in `ballots` and `states` they follow the others of their partition."""
 
     counts: list[int]
     digests: list[int]
     ballots: bytes
     states: list[bytes]
+    later: tuple[list[Key], ...] = ()
 
 
 class RegDrop(Message, frozen=True):

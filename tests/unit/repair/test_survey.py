@@ -194,12 +194,12 @@ def test_what_nodes_tell_of_changes_is_what_they_hold(seed: int, monkeypatch: py
             holdings, nodes = looker.inventory.holdings, looker.inventory.live
             assert {(node, one) for node in nodes for one in holdings.all_on(node)} == held_fragments(sim).keys()
             assert len(nodes) == len(sim.machines)
-            await _check_records(looker)
+            await check_records(looker)
 
     run(main, seed)
 
 
-async def _check_records(looker: Looker) -> None:
+async def check_records(looker: Looker) -> None:
     """Where owners agree the survey has read what they hold."""
     topology = looker.inventory.topology
     partitions = list(range(topology.map.partitions))
