@@ -54,7 +54,7 @@ BATCH_BYTES_MAX = 16 * 1024 * 1024  # of rows, here and below; what the journal 
 QUEUE_ENTRIES_MAX = 16384
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
 FLUSH_S = 5.0  # rows wait so long, or until they are FLUSH_BYTES: the more follow together, the fewer pages they change
-FLUSH_BYTES = 4 * 1024 * 1024
+FLUSH_BYTES = 8 * 1024 * 1024
 AHEAD_BYTES_MAX = 2 * FLUSH_BYTES  # what is read again at a start; then batches wait until rows have followed
 SMALL_BYTES = 2 * 1024 * 1024  # on their way into volumes: more are never synced on the event loop
 
