@@ -64,9 +64,9 @@ class CoordinatorService:
         self._mirror = mirror
         self._lock = asyncio.Lock()
         self._changes: set[asyncio.Task[msg.Reply]] = set()
-        self._changed = asyncio.Event()  # replaced at every change
+        self._watches: dict[asyncio.Event, str] = {}  # each with its prefix
+        self._told = store.revision  # watches know of changes up to here
         self._granted = asyncio.Event()
-        self._watches = 0
         # By then whoever lives has registered again, and somebody leads: nobody may before the longest lease is over.
         self._settled_from = clock.monotonic() + 2 * kept.ttl_max_s
         self._wakes_at = math.inf  # by the time of the event loop: when the next lease is over
@@ -79,8 +79,13 @@ class CoordinatorService:
         async with self._lock:  # a commit in flight ends first
             self._kv.close()
 
-    def begin(self, request: msg.Request, payload: bytes | memoryview) -> None:
-        """A coordinator is asked little: every request has its task."""
+    def begin(self, request: msg.Request, payload: bytes | memoryview) -> tuple[msg.Reply, Buffer] | None:
+        """Heartbeats: most of what is asked, and they never wait for a slow disk."""
+        return (self._keep_alive(request.lease), b"") if isinstance(request, msg.CoKeepAlive) else None
+
+    def _keep_alive(self, lease: int) -> msg.Reply:
+        self._excuse()
+        return msg.CoResult(self._store.keep_alive(lease, self._clock.monotonic()))
 
     async def handle(self, request: msg.Request, payload: bytes | memoryview) -> tuple[msg.Reply, Buffer]:
         now = self._clock.monotonic()
@@ -105,7 +110,7 @@ class CoordinatorService:
             case msg.CoRevoke(lease):
                 reply = await self._to_the_end(self._revoke(lease))
             case msg.CoKeepAlive(lease):
-                reply = msg.CoResult(self._store.keep_alive(lease, now))  # never waits for a slow disk
+                reply = self._keep_alive(lease)
             case msg.Ping():
                 reply = msg.Pong("coordinator", "coordinator", "", starting=now < self._settled_from)
             case _:
@@ -207,8 +212,11 @@ class CoordinatorService:
             raise
 
     def _wake(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
+        """Only whom it concerns: the survey changes all the time, and every process watches something else."""
+        told, self._told = self._told, self._store.revision
+        for changed, prefix in self._watches.items():
+            if self._store.newest(prefix, told) != told:
+                changed.set()
 
     # --- time ---
 
@@ -252,17 +260,19 @@ class CoordinatorService:
                     await asyncio.sleep(RETRY_S)
 
     async def _watch(self, prefix: str, after: int, timeout_s: float) -> msg.Reply:
-        if self._watches >= WATCHES_MAX:
+        if len(self._watches) >= WATCHES_MAX:
             raise Overloaded(f"the coordinator serves {WATCHES_MAX} watches at a time; ask again later")
-        self._watches += 1
+        changed = asyncio.Event()
+        self._watches[changed] = prefix
         try:
             async with asyncio.timeout(timeout_s):
                 while (newest := self._store.newest(prefix, after)) == after:
-                    await self._changed.wait()
+                    await changed.wait()
+                    changed.clear()
         except TimeoutError:
             newest = after
         finally:
-            self._watches -= 1
+            del self._watches[changed]
         return msg.CoResult(True, newest)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol, TypeVar
 
 from objstore.engine.tasks import apart
@@ -38,7 +38,7 @@ async def ask(
     return reply, data
 
 
-async def in_parallel(width: int, items: Iterable[T], run: Callable[[T], Awaitable[None]]) -> None:
+async def in_parallel(width: int, items: Collection[T], run: Callable[[T], Awaitable[None]]) -> None:
     """Run over all items, at most `width` at a time, begun in order. The first error cancels the rest."""
     queue = iter(items)
 
@@ -48,7 +48,7 @@ async def in_parallel(width: int, items: Iterable[T], run: Callable[[T], Awaitab
 
     async def workers() -> None:
         async with asyncio.TaskGroup() as group:
-            for _ in range(width):
+            for _ in range(min(width, len(items))):
                 group.create_task(worker())
 
-    await apart(workers())
+    await (apart(workers()) if items else asyncio.sleep(0))

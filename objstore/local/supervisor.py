@@ -31,6 +31,7 @@ from objstore.model.errors import InvalidRequest, ObjstoreError
 
 LOG_TAIL_LINES = 20
 LOG_BYTES_MAX = 16 << 20  # a log larger than this is moved aside (one old one is kept)
+TIDY_S = 3.0  # between two looks at the logs and pipes of members
 STOP_TIMEOUT_S = 8.0
 _TICK_S = 0.02
 _CHECK_BYTES_PER_S = 8 << 20  # of a slow disk that other processes read too
@@ -81,6 +82,7 @@ class Supervisor:
         self._lock = threading.RLock()
         self._environment: dict[str, str] = {}
         self._unsaved = False
+        self._tidy_at = 0.0
 
     @property
     def state(self) -> State:
@@ -130,8 +132,11 @@ class Supervisor:
     def poll(self) -> None:
         """Notice members that ended. Call it often; `report` hears of each end that nobody asked for."""
         with self._lock:
-            for process in self._processes.values():
-                self._bound_log(process)
+            if time.monotonic() >= self._tidy_at:
+                self._tidy_at = time.monotonic() + TIDY_S
+                for process in self._processes.values():
+                    self._bound_log(process)
+                    _drain(process)
             if any([self._reap(process) for process in self._processes.values()]) or self._unsaved:
                 self._save()
 
@@ -347,12 +352,7 @@ class Supervisor:
     def _reap(self, process: _Process) -> bool:
         """Whether the process turned out to have ended."""
         child = process.child
-        if child is None:
-            return False
-        if child.poll() is None:
-            if process.state.condition != "starting":
-                assert child.stdout is not None
-                child.stdout.read()  # whatever else it says there must not fill the pipe
+        if child is None or child.poll() is None:
             return False
         expected = process.expected
         self._end(process)
@@ -431,6 +431,13 @@ def end_leftovers(folder: Folder, *, patience_s: float = 2.0) -> list[str]:
 
 def _is_running(process: _Process) -> bool:
     return process.child is not None and process.child.poll() is None
+
+
+def _drain(process: _Process) -> None:
+    """Whatever it says after its ready line must not fill the pipe."""
+    if process.child is not None and process.state.condition != "starting":
+        assert process.child.stdout is not None
+        process.child.stdout.read()
 
 
 def _ran_s(process: _Process) -> float:

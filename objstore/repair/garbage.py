@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from heapq import nsmallest
 from typing import TypeAlias
@@ -191,7 +191,7 @@ class Garbage:
         record = self._inventory.record(key)
         return record is not None and {blob.id for blob in record.blobs}.issuperset(blob.id for blob in blobs)
 
-    async def _each(self, keys: Iterable[bytes], run: Collect, may_act: Callable[[], bool]) -> None:
+    async def _each(self, keys: Collection[bytes], run: Collect, may_act: Callable[[], bool]) -> None:
         async def one(key: bytes) -> None:
             if not may_act():
                 return

@@ -15,6 +15,7 @@ from objstore.adapters.clock import SystemClock
 from objstore.adapters.randomness import SystemRandom
 from objstore.cluster.embedded import KEY_BYTES_MAX, TABLE, CoordinatorService, RemoteCoordinator, open_coordinator
 from objstore.cluster.port import CLUSTER_KEY
+from objstore.cluster.store import CoordinatorStore
 from objstore.model.errors import InsufficientStorage, InvalidRequest, Unavailable
 from objstore.ports import Write
 from objstore.wire import messages as msg
@@ -296,3 +297,24 @@ def test_a_coordinator_that_did_not_run_hears_who_prolongs_a_lease_before_it_end
         await service.close()
 
     asyncio.run(main())
+
+
+def test_a_watch_sleeps_through_changes_of_other_keys_and_wakes_for_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    looked_back: list[int] = []
+    newest = CoordinatorStore.newest
+
+    def counted(store: CoordinatorStore, prefix: str, after: int) -> int:
+        looked_back.append(store.revision - after)
+        return newest(store, prefix, after)
+
+    async def use(co: RemoteCoordinator, service: CoordinatorService) -> None:
+        begun = await co.put("map", b"1")
+        assert begun is not None
+        watch = asyncio.create_task(co.watch("map", begun, 60))
+        for number in range(100):
+            await co.put("survey", b"%d" % number)
+        assert not watch.done() and sum(looked_back) < 200, "not all that has happened, again at each change"
+        assert await co.put("map", b"2") == await watch
+
+    monkeypatch.setattr(CoordinatorStore, "newest", counted)
+    lives(SimKV([TABLE]), use)
