@@ -213,15 +213,15 @@ class _ClientLink(Link):
         except ObjstoreError as error:
             told(error, b"")
 
-    def _place_for(self, request: Named, payload: Buffer) -> memoryview | None:
-        """In the arena: the payload, or room for the answer."""
+    def _place_for(self, request: Named, payload: Buffer) -> tuple[memoryview, int] | None:
+        """In the arena, with its offset: the payload, or room for the answer."""
         if request.answer_bytes:
-            return self.shared(request.answer_bytes + 2 * BLOCK) if request.answer_bytes >= arena.BYTES_MIN else None
-        if self._arena is not None and payload and self._arena.offset_of(payload) is not None:
-            return memoryview(payload)
-        if (place := self.shared(len(payload))) is not None:
+            place = self.shared(request.answer_bytes + 2 * BLOCK) if request.answer_bytes >= arena.BYTES_MIN else None
+        elif self._arena is not None and payload and (offset := self._arena.offset_of(payload)) is not None:
+            return memoryview(payload), offset
+        elif (place := self.shared(len(payload))) is not None:
             place[:] = payload
-        return place
+        return None if place is None or self._arena is None else (place, self._arena.offset_of(place) or 0)
 
     def start(self, request: Request, payload: Buffer, deadline: float) -> asyncio.Future[_Answer]:
         """Queue a request; the future ends with its answer. It is not sent any more if the future ended before."""
@@ -242,14 +242,14 @@ class _ClientLink(Link):
             raise Unreachable(f"{self._address}: {self.lost}")
         if len(self._calls) >= self._calls_max:
             raise Overloaded(f"{self._address}: {self._calls_max} calls are waiting already; try again later")
-        place = self._place_for(request, payload) if type(request) is Named and request.sealed else None
+        found = self._place_for(request, payload) if type(request) is Named and request.sealed else None
         self._last_id += 1
-        if place is None:
+        if found is None:
             frame = self.connection.send_request(self._last_id, request, payload)
         else:
-            assert self._arena is not None and isinstance(request, Named)
-            shared = Shared(request, self._arena.offset_of(place) or 0, len(place))
-            frame = self.connection.send_request(self._last_id, shared)
+            assert isinstance(request, Named)
+            place, offset = found
+            frame = self.connection.send_request(self._last_id, Shared(request, offset, len(place)))
             self._lent[self._last_id], owner = place, None  # sent in any case: only its answer gives the place back
         self._calls[self._last_id] = (told, deadline)
         if deadline < self._timer_at:
