@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Sequence
 from statistics import median
+from tempfile import TemporaryDirectory
 
 from bench.figures import Figure, parser, show
 from objstore.bench.processes import usage, with_children
@@ -25,13 +26,15 @@ _BARE = "import sys; sys.stdin.read()"
 
 
 def start_ms(words: Sequence[str], environment: dict[str, str]) -> float:
-    """Median time of a whole run."""
+    """Median time of a whole run, with modules that are compiled, as pip leaves them."""
     took = []
-    for _ in range(STARTS):
-        began = time.perf_counter()
-        subprocess.run([sys.executable, *words], env=environment, stdout=subprocess.DEVNULL, check=True)
-        took.append(time.perf_counter() - began)
-    return median(took) * 1e3
+    with TemporaryDirectory() as compiled:
+        environment = {**environment, "PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": compiled}
+        for _ in range(1 + STARTS):
+            began = time.perf_counter()
+            subprocess.run([sys.executable, *words], env=environment, stdout=subprocess.DEVNULL, check=True)
+            took.append(time.perf_counter() - began)
+    return median(took[1:]) * 1e3
 
 
 def bare_bytes() -> int:

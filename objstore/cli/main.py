@@ -8,10 +8,12 @@ unsafe; 7 something has changed since it was looked at; 130 interrupted.
 from __future__ import annotations
 
 import argparse
+import gc
 import importlib
 import os
 import sys
 from collections.abc import Sequence
+from types import ModuleType
 
 EXIT_ERROR = 1
 EXIT_USAGE = 2
@@ -57,7 +59,7 @@ COMMANDS = {
 def main(argv: Sequence[str] | None = None) -> int:
     arguments = list(sys.argv[1:] if argv is None else argv)
     try:
-        return _run(arguments)
+        return _run(arguments, is_process=argv is None)
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     except BrokenPipeError:  # the reader of our output has gone; say nothing more
@@ -65,7 +67,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return EXIT_ERROR
 
 
-def _run(arguments: list[str]) -> int:
+def _run(arguments: list[str], *, is_process: bool) -> int:
     name = arguments[0] if arguments else ""
     if name not in COMMANDS:
         _overview().parse_args(arguments)  # --help and --version end here, and so does a wrong command
@@ -73,7 +75,7 @@ def _run(arguments: list[str]) -> int:
         return EXIT_USAGE
     from objstore.model.errors import ConfigError, InvalidRequest, ObjstoreError, Unavailable
 
-    module = importlib.import_module(f"objstore.cli.{name}")
+    module = (_import_for_good if is_process else importlib.import_module)(f"objstore.cli.{name}")
     parser = argparse.ArgumentParser(prog=f"objstore {name}", description=COMMANDS[name])
     module.configure(parser)
     try:
@@ -89,6 +91,16 @@ def _run(arguments: list[str]) -> int:
         what = f"{error.filename}: {error.strerror}" if error.filename and error.strerror else error
         print(f"error: {what}", file=sys.stderr)
         return EXIT_ERROR
+
+
+def _import_for_good(name: str) -> ModuleType:
+    """Modules stay to the end: nobody looks through them for cycles, neither as they come nor at the exit."""
+    gc.disable()
+    try:
+        return importlib.import_module(name)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _overview() -> argparse.ArgumentParser:
