@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 
 import pytest
@@ -17,3 +18,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("long"):
             item.add_marker(pytest.mark.skip("takes long: set OBJSTORE_LONG=1, as make prove does"))
+
+
+def pytest_collection_finish() -> None:
+    """Thousands of tests and their modules are not looked through for cycles again after each simulated cluster."""
+    gc.collect()
+    gc.freeze()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from dataclasses import replace
 from itertools import count, pairwise
 
@@ -156,12 +157,12 @@ def test_what_was_replaced_just_now_can_be_read_on_while_something_older_goes() 
 @pytest.mark.parametrize("deleted", [0, 20, 100, 500])
 def test_who_deletes_so_many_in_each_round_does_not_fill_the_disk(deleted: int) -> None:
     names = count()
-    due = {b"%08d" % next(names) for _ in range(5000)}
+    due = [b"%08d" % next(names) for _ in range(5000)]
     last = b""
     for _ in range(10 * garbage.ROUNDS):
-        due.difference_update(turn := garbage.next_round(sorted(due), last))
-        last = turn[-1] if turn else last
-        due.update(b"%08d" % next(names) for _ in range(deleted))
+        for last in garbage.next_round(due, last):  # noqa: B020  the next round goes on behind the last
+            del due[bisect_left(due, last)]
+        due.extend(b"%08d" % next(names) for _ in range(deleted))
     assert len(due) <= (deleted + 1) * garbage.ROUNDS
     assert len(garbage.next_round([b"%d" % one for one in range(2000)], b"")) <= 34, "clients want the machine too"
     assert len(garbage.next_round([b"%d" % one for one in range(2000)], b"", hurry=True)) == garbage.PER_ROUND
