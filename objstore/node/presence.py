@@ -1,7 +1,7 @@
 """Which rows are certainly not in the store: a Bloom filter (Bloom 1970) with one bit for each name. Pure.
 
 Every new key is looked for before it is written, and a search that finds nothing is the dearest read there is. More
-bits for each name would make for fewer searches, but each costs the interpreter a tenth of one.
+bits for each name would make for fewer searches, but the interpreter would pay for each, with every row.
 
 Names are never taken out: after many more than it was made for it says "perhaps" to all, which is slow and not wrong.
 """
