@@ -42,9 +42,15 @@ class Clients:
         self.done: Counter[str] = Counter()
         self.failed: Counter[str] = Counter()
 
+    @property
+    def has_done_each(self) -> bool:
+        return all(self.done[name] > 2 for name in ("_put", "_delete", "_upload"))
+
     async def run(self, seconds: float) -> None:
-        end = self.cluster.loop.time() + seconds
-        while self.cluster.loop.time() < end:
+        """So long, and up to as long again until each action has come through: gateways may die in nearly all."""
+        now = self.cluster.loop.time
+        end = now() + seconds
+        while now() < end + (0 if self.has_done_each else seconds):
             action = self.cluster.random.choice((self._put, self._put, self._delete, self._upload))
             gateway = self.cluster.random.choice(("gateway1", "gateway2"))
             name = action.__name__
@@ -139,7 +145,7 @@ async def scenario(seed: int) -> list[str]:
                 group.create_task(clients.run(12.0))
             killing = group.create_task(kill_gateways(cluster, 12.0))
         assert killing.result() > 10 and clients.failed["Gone"] > 5, "gateways die in the middle of things"
-        assert all(clients.done[name] > 2 for name in ("_put", "_delete", "_upload"))
+        assert clients.has_done_each
         engine = cluster.engines[0]
         for upload in (await engine.list_uploads("b")).uploads:  # those that were left open are their clients'
             with contextlib.suppress(NoSuchUpload):  # it has made its object, and its gateway died then
