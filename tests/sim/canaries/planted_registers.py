@@ -221,10 +221,9 @@ CANARIES = (
         "copy asked for too early",
         VOUCHING,
         (Edit("in begun.reads:", "in begun.reads + (self._next.reads if self._next else []):"),),
-        "ambush copies",
+        "pytest tests/unit/engine/test_vouching.py",
         "INV-26: a read counts answers to questions that were sent before it began",
-        limit=100,
-        quick=True,
+        limit=1,
     ),
     Canary(
         "who is not asked vouches",
@@ -241,6 +240,7 @@ CANARIES = (
         "ambush copies",
         "INV-26: what is read while a change is on its way to the disk counts as read after it",
         limit=100,
+        quick=True,
     ),
     Canary(
         "copy outlives its layout",

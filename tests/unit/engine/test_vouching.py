@@ -85,6 +85,28 @@ def test_who_is_late_vouches_for_nothing_until_he_has_answered_and_then_for_all_
     run(main, 1)
 
 
+def test_a_read_does_not_count_an_answer_to_what_was_asked_before_it_began() -> None:
+    async def main() -> None:
+        acceptors = Acceptors()
+        vouching = Vouching(cast(Peers, acceptors), lambda: 1.0)
+        vouching.keep(b"key", 4, VALUE, {node: acceptors.changed[node].mark for node in (A, B)})
+        acceptors.slow = {A, B}
+        before = asyncio.create_task(vouching.read(b"key", 4))
+        await asyncio.sleep(0.1)
+        for node in (A, B):
+            acceptors.changed[node].add(b"key")
+        after = asyncio.create_task(vouching.read(b"key", 4))
+        for _ in range(2):  # the first answers are in time, and without that change
+            await asyncio.sleep(0.1)
+            answers, acceptors.answers = acceptors.answers, []
+            for answer in answers:
+                answer()
+        await before
+        assert await after is None
+
+    run(main, 1)
+
+
 async def with_boards(*near: NodeId) -> tuple[Acceptors, SimBoards, Vouching]:
     """With a copy of b"key" that rests on A and B."""
     acceptors, boards = Acceptors(), SimBoards()
