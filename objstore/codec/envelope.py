@@ -46,7 +46,6 @@ MAGIC = b"OBJF"
 VERSION = 1
 HEADER_BYTES_MAX = 64 * 1024  # key 1 KiB, object headers 8 KiB at the gateway; generous, yet bounds what is read
 _PREFIX = struct.Struct(">4sHHI")  # magic, version, reserved (written 0, ignored when read), header length
-_PLACE = struct.Struct(">16sIBI")  # of a cell: its fragment, as `FragmentId.pack` has it, and its stripe
 
 _Id = Annotated[bytes, Meta(min_length=16, max_length=16)]
 _Count = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
@@ -130,7 +129,8 @@ def envelope_length(header: EnvelopeHeader) -> int:
 
 def seal(fragment: FragmentId, stripe: int, cell: Buffer) -> bytes:
     """The checksum to store right after the cell."""
-    return xxhash.xxh3_64_digest(cell, xxhash.xxh3_64_intdigest(_PLACE.pack(*fragment, stripe)))
+    seed = xxhash.xxh3_64_intdigest(fragment.pack() + stripe.to_bytes(4, "big"))
+    return xxhash.xxh3_64_digest(cell, seed)
 
 
 def open_cell(fragment: FragmentId, stripe: int, sealed: Buffer) -> memoryview:

@@ -64,11 +64,6 @@ class SegmentShape:
         assert 0 <= shard < self.k + self.m and 0 <= stripe < self.stripes
         return self._last_cells[shard] if stripe == self.stripes - 1 else self.cell_size
 
-    def cell_lengths(self, stripe: int) -> tuple[int, ...]:
-        """`cell_length` of every shard."""
-        assert 0 <= stripe < self.stripes
-        return self._last_cells if stripe == self.stripes - 1 else (self.cell_size,) * (self.k + self.m)
-
     def sealed_length(self, shard: int, stripe: int) -> int:
         """Stored bytes of a cell with its checksum."""
         return self.cell_length(shard, stripe) + CHECKSUM

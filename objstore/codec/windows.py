@@ -52,16 +52,12 @@ class Outgoing:
         self._stripes = stripes
         self.windows: list[memoryview] = []
         self._bare: list[memoryview] = []  # without prefixes
-        last = shape.cell_offset(len(stripes) - 1)
-        for shard, length in enumerate(shape.cell_lengths(stripes[-1])):
-            skip = len(prefixes[shard])
-            window = buffer(shard, skip + last + length + CHECKSUM)
-            window[:skip] = prefixes[shard]
+        for shard, prefix in enumerate(prefixes):
+            window = buffer(shard, len(prefix) + window_length(shape, shard, stripes))
+            window[: len(prefix)] = prefix
             self.windows.append(window)
-            self._bare.append(window[skip:])
-        data, size = self._bare[: shape.k], shape.cell_size
-        self.cells = [window[at : at + size] for at in range(0, last, size + CHECKSUM) for window in data]
-        self.cells += [window[last:-CHECKSUM] for window in data]
+            self._bare.append(window[len(prefix) :])
+        self.cells = [cell_in(self._bare[j], shape, j, stripes, stripe) for stripe in stripes for j in range(shape.k)]
         self.size = sum(map(len, self.cells))  # bytes of the body in it
         self.is_last = stripes.stop == shape.stripes
 
@@ -96,7 +92,7 @@ def decode(
 def _seal_cells(fragment: FragmentId, shape: SegmentShape, stripes: range, window: memoryview) -> None:
     begin = 0
     for stripe in stripes:
-        end = min(begin + shape.cell_size, len(window) - CHECKSUM)
+        end = begin + shape.cell_length(fragment.shard, stripe)
         window[end : end + CHECKSUM] = seal(fragment, stripe, window[begin:end])
         begin = end + CHECKSUM
 
