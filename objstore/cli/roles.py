@@ -118,6 +118,7 @@ async def node(context: Context) -> AsyncIterator[str]:
 
 
 async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: LocalDisk) -> str:
+    from objstore.adapters import crashes
     from objstore.adapters.boards import offered
     from objstore.adapters.process import starved_s
     from objstore.cli.store import open_store
@@ -128,7 +129,9 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
     from objstore.register import board
 
     section = context.config.node
-    kv = await asyncio.get_running_loop().run_in_executor(None, open_store, disk, INDEX, TABLES, COUNTED)
+    ended_well = context.role == "node" and stack.enter_context(crashes.noted_in(disk.root))  # "all" has many folders
+    opening = partial(open_store, disk, INDEX, TABLES, COUNTED, may_have_crashed=not ended_well)
+    kv = await asyncio.get_running_loop().run_in_executor(None, opening)
     stack.callback(kv.close)
     capacity = section.capacity or disk.space()[1]
     directory = await follow_map(stack, context, link, with_nodes=False)  # for gateways that cannot ask the coordinator

@@ -320,7 +320,7 @@ class Supervisor:
                 time.sleep(_TICK_S)
 
     def _checking_s(self, process: _Process) -> float:
-        """What its disk may need: a process reads all of its index before it is ready."""
+        """What its disk may need: a process may read all of its index before it is ready."""
         stores = self._folder.data_of(process.state.name).glob("*/data.mdb")
         return sum(store.stat().st_size for store in stores) / _CHECK_BYTES_PER_S
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import random
+import signal
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
 from objstore.admin.status import Status
+from objstore.cli.store import SMALL_BYTES
 from objstore.testing.cluster import LocalCluster
 from objstore.testing.s3client import S3Client
 from tests.process.load import content
@@ -98,3 +101,27 @@ def test_the_store_of_the_coordinator_rots(cluster: LocalCluster) -> None:
     assert list(data.glob("kv.damaged-*"))
     cluster.wait_healthy(60)
     read_everything(client)
+
+
+@pytest.mark.long
+def test_a_large_index_is_read_whole_only_after_a_crash() -> None:
+    with LocalCluster(3, "1+1") as cluster:
+        cluster.wait_healthy(60)
+        client, data, body = cluster.s3_client(), cluster.folder / "data" / "n1", b"\xab" * 30_000
+        client.create_bucket("rot")
+        for number in range(SMALL_BYTES // len(body) + 1):
+            client.put("rot", f"k{number}", body)
+        cluster.stop("n1")
+        raw = bytearray((data / "index" / "data.mdb").read_bytes())
+        raw[raw.index(body) // PAGE * PAGE + 14] = 1  # the value has 65,536 pages more, says its first
+        (data / "index" / "data.mdb").write_bytes(raw)
+        cluster.start("n1")
+        cluster.kill("n1")
+        cluster.start("n1")
+        assert not list(data.glob("index.damaged*")), "neither a stop nor a kill is a crash"
+        os.kill(cluster.member("n1").pid, signal.SIGBUS)
+        cluster.wait(lambda _: cluster.member("n1").condition == "ended", 30, "n1 has ended")
+        heal(cluster)
+        assert (data / "index.damaged-1").exists()
+        assert "Bus error" in (cluster.folder / "logs" / "n1.log").read_text()
+        assert client.get("rot", "k0") == body

@@ -12,8 +12,9 @@ import pytest
 
 from objstore.adapters.disk import LocalDisk
 from objstore.adapters.kv import LmdbKV
-from objstore.cli.store import open_store
+from objstore.cli.store import SMALL_BYTES, open_store
 from objstore.model.errors import Fatal
+from objstore.model.limits import MIB
 from objstore.node import damage, sealed
 from objstore.node.sealed import SealedKV
 from objstore.ports import Write
@@ -51,6 +52,15 @@ def opened(folder: Path) -> tuple[LocalDisk, dict[bytes, bytes]]:
     assert all(store.get("a", key) == value for key, value in rows.items())
     store.close()
     return disk, rows
+
+
+def lead_behind_the_end(file: Path) -> None:
+    """The first value of many bytes 0xab gets 65,536 pages more."""
+    raw = bytearray(file.read_bytes())
+    start = raw.index(b"\xab" * PAGE)  # behind 16 bytes: number of the page, flags, and how many follow (4 bytes)
+    assert start % PAGE == 16 and 5 < int.from_bytes(raw[start - 4 : start], "little") < 1 << 16
+    raw[start - 2] = 1
+    file.write_bytes(raw)
 
 
 @pytest.mark.long
@@ -179,11 +189,32 @@ def test_a_value_that_would_reach_behind_the_end_is_damage(tmp_path: Path) -> No
     store = SealedKV(LmdbKV(tmp_path / "kv", TABLES), COUNTED)
     store.commit([("a", b"key %02d" % number, b"\xab" * 5 * PAGE) for number in range(50)])
     store.close()
-    file = tmp_path / "kv" / "data.mdb"
-    raw = bytearray(file.read_bytes())
-    start = raw.index(b"\xab" * PAGE)  # behind 16 bytes: number of the page, flags, and how many follow (4 bytes)
-    assert start % PAGE == 16 and int.from_bytes(raw[start - 4 : start], "little") == 6
-    raw[start - 2] = 1
-    file.write_bytes(raw)
+    lead_behind_the_end(tmp_path / "kv" / "data.mdb")
     disk, found = opened(tmp_path)
     assert found == {} and disk.exists("kv.damaged-1")
+
+
+@pytest.mark.parametrize(("values", "may_have_crashed"), [(3, False), (40, False), (40, True)])
+def test_what_is_not_counted_is_read_only_where_it_is_little_or_after_a_crash(
+    tmp_path: Path, values: int, may_have_crashed: bool
+) -> None:
+    store = SealedKV(LmdbKV(tmp_path / "kv", TABLES), ("a",))
+    store.commit([("a", b"key", b"counted"), *(("b", b"%02d" % number, b"\xab" * MIB) for number in range(values))])
+    store.close()
+    lead_behind_the_end(tmp_path / "kv" / "data.mdb")
+    disk = LocalDisk(tmp_path)
+    store = SealedKV(open_store(disk, "kv", TABLES, ("a",), may_have_crashed=may_have_crashed), ("a",))
+    is_unread = values * MIB > SMALL_BYTES and not may_have_crashed
+    assert (store.get("a", b"key"), disk.exists("kv.damaged-1")) == ((b"counted", False) if is_unread else (None, True))
+    store.close()
+
+
+def test_what_is_counted_is_read_however_large_the_store(tmp_path: Path) -> None:
+    store = SealedKV(LmdbKV(tmp_path / "kv", TABLES), ("a",))
+    store.commit([("a", b"key", b"counted"), ("b", b"large", bytes(SMALL_BYTES))])
+    store.close()
+    file = tmp_path / "kv" / "data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"counted", b"changed"))
+    disk = LocalDisk(tmp_path)
+    open_store(disk, "kv", TABLES, ("a",), may_have_crashed=False).close()
+    assert disk.exists("kv.damaged-1")
