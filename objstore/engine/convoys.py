@@ -15,17 +15,18 @@ from typing import Final
 
 from objstore.model.cores import Cores, Starved
 
-WAITING_TIMES: Final = 4  # as many as are under way: then they leave
 WAIT_S_MAX: Final = 0.1  # those under way may be waiting for a node that hangs
 
 
 class Convoys:
     """Of one kind of write. Each of them: `with convoys as leaving`, and await that if it is not None.
 
-    `few`: so many at a time do not wait for each other, as the cores would be idle meanwhile."""
+    `few`: so many at a time do not wait for each other, as the cores would be idle meanwhile. They leave when
+    `times` as many wait as are under way."""
 
-    def __init__(self, few: int, starved_s: Starved) -> None:
+    def __init__(self, few: int, times: int, starved_s: Starved) -> None:
         self._few = few
+        self._times = times
         self._cores = Cores(starved_s)
         self._writes = 0  # those that wait too
         self._waiting: list[asyncio.Future[None]] = []
@@ -40,15 +41,20 @@ class Convoys:
             return None
         if self._timer is None:
             self._timer = loop.call_later(WAIT_S_MAX, self._leave)
-        self._waiting.append(loop.create_future())
-        return self._waiting[-1]
+        leaving: asyncio.Future[None] = loop.create_future()
+        self._waiting.append(leaving)
+        self._leave_if_enough()
+        return leaving
 
     def __exit__(self, *_: object) -> None:
         self._writes -= 1
-        if waiting := len(self._waiting):
-            under_way = self._writes - waiting
-            if self._writes <= self._few or under_way * WAITING_TIMES <= waiting:
-                self._leave()
+        if self._waiting:
+            self._leave_if_enough()
+
+    def _leave_if_enough(self) -> None:
+        waiting = len(self._waiting)
+        if self._writes <= self._few or (self._writes - waiting) * self._times <= waiting:
+            self._leave()
 
     def _leave(self) -> None:
         assert self._timer is not None

@@ -42,6 +42,7 @@ _LEARNING = 0.05  # weight of one round in what is usual
 BACKOFF_S = 0.004  # mean first pause after a lost race, doubled per loss
 BACKOFF_MAX_S = 0.25
 FEW_WRITES = 16  # see `Convoys`
+WAITING_TIMES = 1  # two convoys take turns: nodes store one while the gateway, which has as much to do, makes the other
 
 Machine: TypeAlias = ReadRound | WriteRound | ShortWrite
 Sender: TypeAlias = Callable[[Sequence[Send], ToldBy], None]
@@ -83,7 +84,7 @@ class Registers:
         self._accepts = AcceptBatches(peers)
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
-        self._convoys = Convoys(FEW_WRITES, starved_s)
+        self._convoys = Convoys(FEW_WRITES, WAITING_TIMES, starved_s)
         self._turns = Turns()
         self._alarms = Alarms()
 

@@ -46,6 +46,7 @@ WIDE_S = 0.25  # ... as long as one passes in this time,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much for each node
 CONVOY_BYTES_MAX = 2 * limits.MIB  # a larger segment waits for no others: it is worth a sync of its own
 FEW_SEGMENTS = 4  # see `Convoys`
+WAITING_TIMES = 4
 SECOND_CHANCE_S = 2.0  # how long a write looks for a node for a shard that found none, while members have leases
 SECOND_CHANCE_PAUSE_S = 0.1
 PROBE_S = 1.0  # a node that just failed shows first that it answers
@@ -75,7 +76,7 @@ class BlobWriter:
 
     def __init__(self, peers: Peers, starved_s: Starved = never_starved) -> None:
         self._peers = peers
-        self._convoys = Convoys(FEW_SEGMENTS, starved_s)
+        self._convoys = Convoys(FEW_SEGMENTS, WAITING_TIMES, starved_s)
         self._discards: set[asyncio.Task[None]] = set()
         self._writing = 0  # segments
 

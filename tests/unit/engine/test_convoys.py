@@ -18,9 +18,9 @@ FEW = 2
 class Rig:
     """Writes that are under way until they are ended."""
 
-    def __init__(self, starved_share: float = 1.0) -> None:
+    def __init__(self, starved_share: float = 1.0, times: int = 4) -> None:
         loop = asyncio.get_running_loop()
-        self.convoys = Convoys(FEW, lambda: starved_share * loop.time())
+        self.convoys = Convoys(FEW, times, lambda: starved_share * loop.time())
         self.writes: list[asyncio.Task[None]] = []
         self.left: list[int] = []
 
@@ -53,8 +53,9 @@ class Rig:
 def test_many_wait_until_few_are_under_way_and_leave_together() -> None:
     async def main() -> None:
         rig = await Rig().warm()
-        await rig.begin(10)
+        await rig.begin(9)
         assert rig.left == [0, 1]
+        await rig.begin(1)
         await rig.end(0)
         assert sorted(rig.left) == list(range(10))
         await rig.begin(4)
@@ -63,6 +64,22 @@ def test_many_wait_until_few_are_under_way_and_leave_together() -> None:
         await rig.end(8)
         assert len(rig.left) == 14
         await rig.end(*range(9, 14))
+
+    run(main, 1)
+
+
+def test_where_as_many_have_to_wait_as_are_under_way_two_convoys_take_turns() -> None:
+    async def main() -> None:
+        rig = await Rig(times=1).warm()
+        await rig.begin(8)
+        await rig.end(*range(4))
+        for first in range(4, 20, 4):
+            await rig.begin(3)
+            assert len(rig.left) == first + 4
+            await rig.begin(1)
+            assert len(rig.left) == first + 8, "while the convoy before it is still under way"
+            await rig.end(*range(first, first + 4))
+        await rig.end(*range(20, 24))
 
     run(main, 1)
 
