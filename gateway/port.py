@@ -7,6 +7,7 @@ never by the gateway before it. Names and keys arrive checked (`gateway.s3.names
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from math import inf
 from typing import Protocol, TypeAlias
 
 from objstore.engine.sealing import Renew, Sealing, Unseal
@@ -90,9 +91,13 @@ class Engine(Protocol):
         lock: Lock = NO_LOCK,
         sealing: Sealing | None = None,
         event: str = notification.PUT,
+        came_at: float = inf,
     ) -> ObjectInfo:
         """Reads `body` until it stops (not merely `size` bytes: what follows them is verified there), then calls
-        `finish`. An exception from either leaves nothing visible. Chunks are views that may be kept."""
+        `finish`. An exception from either leaves nothing visible. Chunks are views that may be kept.
+
+        `came_at`: by then the request was here, by the monotonic clock of the engine. What was seen of its bucket since
+        is not looked at again."""
 
     async def append_object(
         self,
@@ -160,8 +165,9 @@ class Engine(Protocol):
         *,
         condition: WriteCondition = ALWAYS,
         bypass: bool = False,
+        came_at: float = inf,
     ) -> Deleted:
-        """`bypass`: governance retention does not count. ObjectLocked."""
+        """`bypass`: governance retention does not count. `came_at`: see `put_object`. ObjectLocked."""
 
     async def list_objects(
         self, bucket: str, *, prefix: str = "", delimiter: str = "", after: str = "", limit: int = 1000

@@ -59,6 +59,7 @@ async def put_object(call: Call) -> web.StreamResponse:
         tags=tags.from_header(call.headers),
         lock=await lock_for_write(call),
         sealing=sealing,
+        came_at=call.trace.started,
     )
     answer = {**written_headers(info.etag, info.headers), **version_headers(info), **shown(call, sealing)}
     answer |= await expiration_headers(call, info)
@@ -87,7 +88,12 @@ async def get_object(call: Call) -> web.StreamResponse:
 async def delete_object(call: Call) -> web.StreamResponse:
     version_id = call.version_id
     did = await call.engine.delete_object(
-        call.bucket, call.key, version_id, condition=delete_condition(call.headers), bypass=locks.bypasses(call.headers)
+        call.bucket,
+        call.key,
+        version_id,
+        condition=delete_condition(call.headers),
+        bypass=locks.bypasses(call.headers),
+        came_at=call.trace.started,
     )
     headers = {}
     if did.marker or version_id is not None:

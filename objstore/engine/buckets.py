@@ -19,6 +19,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
+from math import inf
 from typing import Generic, TypeVar
 
 import msgspec
@@ -42,6 +43,8 @@ class _Known:
     state: BucketState
     info: BucketInfo
     raw: bytes | None  # the register that says so: most reads find it again
+    answer: asyncio.Future[BucketState | None] | None = None  # of the last look that had nothing to wait for,
+    asked_at: float = -inf  # ... and when that began
 
 
 class Buckets:
@@ -103,11 +106,18 @@ class Buckets:
         known = self._cache.get(name)
         return known.info if known is not None and self._clock.monotonic() < known.until else None
 
-    def ask(self, name: str) -> asyncio.Future[BucketState | None]:
-        """For the bucket as it is at some moment from now on; one read for all who wait. See `told` and `leave`."""
+    def ask(self, name: str, since: float = inf) -> asyncio.Future[BucketState | None]:
+        """For the bucket as it is at some moment from now on, or after `since` (monotonic seconds) if that is past: one
+        look then serves all writes that came, or were committed, together. See `told` and `leave`."""
+        known = self._cache.get(name)
+        if known is not None and known.answer is not None and known.asked_at > since:
+            return known.answer
+        now = self._clock.monotonic()
         if (value := self._registers.peek(bucket_key(name))) is not None:
             answer: asyncio.Future[BucketState | None] = asyncio.get_running_loop().create_future()
             answer.set_result(self._learn(name, value))
+            if (known := self._cache.get(name)) is not None:
+                known.answer, known.asked_at = answer, now
             return answer
         shared = self._confirmations.get(name)
         if shared is None:
@@ -121,9 +131,10 @@ class Buckets:
             raise NoSuchBucket(f"bucket {name!r} does not exist")
         return state
 
-    async def confirm(self, name: str, bucket: BucketId) -> BucketState:
-        """After a commit: the bucket must still be the one that was written to."""
-        state = await self.ask(name)
+    async def confirm(self, name: str, bucket: BucketId, *, is_own: bool = False) -> BucketState:
+        """After a commit: the bucket must still be the one that was written to. `is_own`: a change by this process has
+        made it, or has found it made; so it was there when the last round ended."""
+        state = await self.ask(name, self._registers.ended_at if is_own else inf)
         if state is not None and state.id == bucket and state.deleting:
             state = await self._keep(name, bucket)
         if state is None or state.id != bucket:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncIterator, Callable, Mapping
+from math import inf
 
 import msgspec
 
@@ -162,9 +163,10 @@ class Objects:
         lock: Lock = NO_LOCK,
         sealing: Sealing | None = None,
         event: str = notification.PUT,
+        came_at: float = inf,
     ) -> ObjectInfo:
         bucket = await self._buckets.get(bucket_name)
-        asked = self._buckets.ask(bucket_name)
+        asked = self._buckets.ask(bucket_name, came_at)
         try:
             if _kept_size(size, sealing) > limits.INLINE_SIZE_MAX:  # fragments name their bucket: not one that is gone
                 bucket = await self._buckets.told(bucket_name, asked)
@@ -189,7 +191,7 @@ class Objects:
         version = await self._commit_anyhow(
             bucket, bucket_name, key, version, stored.data, condition, mode, sealing, tell, event
         )
-        confirmed = await self._buckets.confirm(bucket_name, bucket.id)
+        confirmed = await self._buckets.confirm(bucket_name, bucket.id, is_own=True)
         data = b"" if version.blobs else stored.data
         return info_of(bucket_name, key, version, data, versioned=bool(confirmed.versioning))
 
@@ -384,10 +386,11 @@ class Objects:
         bypass: bool = False,
         removed_event: str = notification.REMOVED,
         marked_event: str = notification.MARKED,
+        came_at: float = inf,
     ) -> Deleted:
         """Take away what is there: for good without versioning, under a delete marker with it; a version that is named
         always for good. `bypass`: governance retention does not count. ObjectLocked."""
-        bucket = await self._buckets.get(bucket_name, fresh=True)
+        bucket = await self._buckets.told(bucket_name, self._buckets.ask(bucket_name, came_at))
         migration = migration_of(bucket.config)
         marker = self.new_version(0, "", {}, (), mode=bucket.versioning)
         marker = msgspec.structs.replace(marker, marker=True)

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import TypeAlias
 
 from objstore.engine.alarms import Alarms
@@ -87,6 +88,7 @@ class Registers:
         self._convoys = Convoys(FEW_WRITES, WAITING_TIMES, starved_s)
         self._turns = Turns()
         self._alarms = Alarms()
+        self.ended_at = -inf  # monotonic seconds: when the last round had its outcome
 
     def peek(self, key: RegisterKey) -> Value | None:
         """As `read`, where there is nothing to wait for; else None."""
@@ -366,10 +368,13 @@ class Registers:
     def _took(self, kind: type, began: float) -> None:
         self._usual_s[kind] += _LEARNING * (self._clock.monotonic() - began - self._usual_s[kind])
 
+    def _note_end(self) -> None:
+        self.ended_at = self._clock.monotonic()
+
     async def _run(self, machine: Machine, deadline: float) -> Done | Retry:
         """Drive one round to its outcome. Of answers that come later only the marks of accepts count."""
         began, kind = self._clock.monotonic(), type(machine)
-        running = _Running(machine, self._accepts.send, self._keep_also, self._alarms)
+        running = _Running(machine, self._accepts.send, self._keep_also, self._alarms, self._note_end)
         running.begin(self._patience_s(kind), deadline - began)
         try:
             await running.finished
@@ -389,16 +394,18 @@ class _Running:
     here. What it leaves has no cycles (`cli/serve.py`)."""
 
     __slots__ = (
-        "_alarms", "_is_stopped", "_keep", "_loop", "_machine", "_patience_s", "_send", "_until", "finished", "full"
+        "_alarms", "_ended", "_is_stopped", "_keep", "_loop", "_machine", "_patience_s", "_send", "_until", "finished",
+        "full",
     )  # fmt: skip
 
-    def __init__(self, machine: Machine, send: Sender, keep: Keeper, alarms: Alarms) -> None:
-        """keep: told of who accepts after `stop`, and his mark."""
+    def __init__(self, machine: Machine, send: Sender, keep: Keeper, alarms: Alarms, ended: Callable[[], None]) -> None:
+        """keep: told of who accepts after `stop`, and his mark. ended: called before whoever waits can go on."""
         self._loop = asyncio.get_running_loop()
         self._machine = machine
         self._send = send
         self._keep = keep
         self._alarms = alarms
+        self._ended = ended
         self._is_stopped = False
         self.finished: asyncio.Future[None] = self._loop.create_future()
         self.full: InsufficientStorage | None = None
@@ -451,6 +458,7 @@ class _Running:
 
     def _end(self) -> None:
         if not self.finished.done():
+            self._ended()
             self.finished.set_result(None)
 
 

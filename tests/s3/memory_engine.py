@@ -61,6 +61,7 @@ class MemoryRegisters:
         self.values: dict[RegisterKey, Value] = {}
         self._clock = clock
         self._ballots = BallotClock(1)
+        self.ended_at = 0.0
 
     def peek(self, key: RegisterKey) -> Value | None:
         return self.values.get(key) if self.boards else None
@@ -77,6 +78,7 @@ class MemoryRegisters:
         old = self.values.get(key, ABSENT)
         ballot = self._ballots.next(self._clock.wall_ms())
         decision = apply(old, change, op or os.urandom(16), ballot, None, born)
+        self.ended_at = self._clock.monotonic()
         if decision.error is not None:
             raise decision.error
         if decision.value is not None:

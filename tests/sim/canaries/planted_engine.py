@@ -124,11 +124,27 @@ CANARIES = (
         quick=True,
     ),
     Canary(
+        "look from before the commit",
+        "objstore.engine.registers",
+        (Edit("self._ended()", "pass"),),
+        "pytest tests/unit/engine/test_shared_looks.py",
+        "INV-8: a look at the bucket that began before the commit confirms it",
+        limit=1,
+    ),
+    Canary(
+        "look from before the request",
+        BUCKETS,
+        (Edit("known.asked_at > since", "since < inf"),),
+        "pytest tests/unit/engine/test_shared_looks.py",
+        "INV-18: a write goes by a look at its bucket that began before the write was asked for",
+        limit=1,
+    ),
+    Canary(
         "bucket not confirmed",
         OBJECTS,
         (
             Edit(
-                "confirmed = await self._buckets.confirm(bucket_name, bucket.id)\n        data =",
+                "confirmed = await self._buckets.confirm(bucket_name, bucket.id, is_own=True)\n        data =",
                 "confirmed = bucket\n        data =",
             ),
         ),

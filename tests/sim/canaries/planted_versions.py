@@ -12,9 +12,7 @@ CANARIES = (
         "versioning remembered",
         OBJECTS,
         (
-            Edit(
-                "asked = self._buckets.ask(bucket_name)", "remembered, asked = bucket, self._buckets.ask(bucket_name)"
-            ),
+            Edit("asked = self._buckets.ask(", "remembered, asked = bucket, self._buckets.ask("),
             Edit("mode = bucket.versioning", "mode = remembered.versioning"),
         ),
         "sim",

@@ -40,6 +40,8 @@ def cut_off_after(calls: int | None) -> Iterator[None]:
 class DistantRegisters:
     """As `Registers`, of one gateway."""
 
+    ended_at = float("inf")  # nothing is seen without waiting, so no look is shared
+
     def __init__(self, near: MemoryRegisters, random: Random) -> None:
         self.near = near
         self.faulty = False
