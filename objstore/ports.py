@@ -35,7 +35,7 @@ def padded(length: int) -> int:
 
 class Clock(Protocol):
     def monotonic(self) -> float:
-        """Seconds from an arbitrary origin; for deadlines and durations."""
+        """Seconds from an arbitrary origin, never going back; for deadlines, durations, and order in one process."""
 
     def wall_ms(self) -> int:
         """Unix milliseconds; for timestamps shown to people and for ballots, never for safety."""

@@ -129,10 +129,13 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
     from objstore.register import board
 
     section = context.config.node
-    ended_well = context.role == "node" and stack.enter_context(crashes.noted_in(disk.root))  # "all" has many folders
-    opening = partial(open_store, disk, INDEX, TABLES, COUNTED, may_have_crashed=not ended_well)
+    is_alone = context.role == "node"  # a process can leave its note in one folder only
+    suspect = not is_alone or crashes.may_have_crashed(disk.root)
+    opening = partial(open_store, disk, INDEX, TABLES, COUNTED, may_have_crashed=suspect)
     kv = await asyncio.get_running_loop().run_in_executor(None, opening)
     stack.callback(kv.close)
+    if is_alone:
+        stack.enter_context(crashes.noted_in(disk.root))
     capacity = section.capacity or disk.space()[1]
     directory = await follow_map(stack, context, link, with_nodes=False)  # for gateways that cannot ask the coordinator
     service = await open_node(

@@ -4,7 +4,8 @@ INV-8: an object whose write was acknowledged is never in a deleted bucket. Dele
 looks whether it is empty, then removes it if the mark is still there. A writer commits its object, then reads
 the bucket: no mark, then the deleter's look comes after the commit and finds the object; a mark, then the
 writer takes it away (its object proves the bucket not empty) and the deleter gives up; gone or another id,
-then the write is refused. No clock takes part. The writer's reads are shared by all writes that wait.
+then the write is refused. No clocks are compared. The writer's reads are shared by all writes that wait, or
+were committed before they began: that order within one process is told by its monotonic clock.
 A rename looks in the same way before the old key lets go of the object (objstore/engine/moving.py): the deleter's look
 is not one moment, and could come to the new key too early and to the old one too late.
 

@@ -2,7 +2,7 @@
 
 A node pays for each time that it wakes up and syncs, nearly whatever it then has to store. Where writes leave one by
 one as they come, nodes spend the cores on many small batches, and keep the gateway from making larger ones. So new
-writes wait until few of those before them are still under way: a group commit, one step earlier.
+writes wait until they are enough beside those that are still under way: a group commit, one step earlier.
 
 With cores to spare that would only add to the latency of disk and network; then nobody waits. Nothing here decides
 what becomes of a write.
