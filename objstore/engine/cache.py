@@ -3,9 +3,11 @@
 Blobs never change, and the register of an object says at each read which blobs it has: what is kept here is never out
 of date. It was verified when it came (INV-10). What is large is kept so that it leaves without a copy (`frozen`).
 
-Bytes are kept when they are read a second time within `KEEP_S`, as taking new memory for those that are read once costs
-more than reading them. And only what nobody has read for so long gives way: where more is read again and again than
-there is room for, some of it stays and is found, while the rest passes by. A gateway that rests holds nothing.
+New memory can cost several times as much as reading its bytes from nodes. So they are kept when they are read a second
+time within `KEEP_S`, and only if all that was read lately would fit. Where it would not, most reads stay misses
+whatever is kept: then a batch is kept after more reads, the larger it is, and each blob after a number of its own,
+which lets in first what is read most and spreads the cost. Only what nobody has read for `KEEP_S` gives way, so some of
+it stays and is found while the rest passes by. A gateway that rests holds nothing.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from objstore.model.ids import BlobId
 from objstore.ports import Buffer
 
 KEEP_S = 10.0
+CROWDED_BYTES = 256 << 10  # for each so many that a batch has, it may take one more read
 _ENTRY_BYTES = 512  # of the objects that name and hold them
 _BUFFER_BYTES = 256  # ... besides each buffer
 
@@ -28,9 +31,11 @@ Batch: TypeAlias = tuple[BlobId, int, int]  # blob, segment, number of the batch
 
 @dataclass(slots=True)
 class _Held:
-    buffers: Sequence[Buffer]  # none yet when they were read once
-    size: int
+    length: int
     read_at: float
+    misses: int = 0  # after the first
+    size: int = _ENTRY_BYTES  # in memory
+    buffers: Sequence[Buffer] = ()  # until it is kept
 
 
 class BlobCache:
@@ -40,6 +45,7 @@ class BlobCache:
         """0: nothing is kept."""
         self._bytes_max = bytes_max
         self._held: OrderedDict[Batch, _Held] = OrderedDict()  # those read last come last
+        self._wanted = 0  # the lengths of them all, kept or not
         self.bytes = 0
 
     def find(self, batch: Batch, now: float) -> Sequence[Buffer] | None:
@@ -51,17 +57,22 @@ class BlobCache:
         return held.buffers or None
 
     def add(self, batch: Batch, buffers: Sequence[Buffer], now: float) -> None:
-        """They were just read; nobody may write to them any more. Kept if that happened before, and there is room."""
-        size = sum(map(len, buffers)) + len(buffers) * _BUFFER_BYTES if batch in self._held else _ENTRY_BYTES
-        if self.bytes + size > self._bytes_max:
+        """They were just read; nobody may write to them any more. Kept if it is time, and there is room."""
+        length = sum(map(len, buffers))
+        size = length + len(buffers) * _BUFFER_BYTES
+        if max(self._wanted, self.bytes + size) > self._bytes_max:
             self.let_go(now)
-        if self.bytes + size > self._bytes_max:
-            return
         held = self._held.get(batch)
         if held is None:
-            self._held[batch] = _Held((), _ENTRY_BYTES, now)
-            self.bytes += _ENTRY_BYTES
-        elif not held.buffers:
+            if self.bytes + _ENTRY_BYTES <= self._bytes_max:
+                self._held[batch] = _Held(length, now)
+                self._wanted += length
+                self.bytes += _ENTRY_BYTES
+            return
+        held.misses += 1
+        blob, segment, _ = batch
+        is_due = self._wanted <= self._bytes_max or held.misses > (blob[-1] + segment) % max(1, length // CROWDED_BYTES)
+        if is_due and not held.buffers and self.bytes + size <= self._bytes_max:
             held.buffers = freeze(buffers)
             held.size += size
             self.bytes += size
@@ -70,6 +81,7 @@ class BlobCache:
         """Of what nobody has read for `KEEP_S`."""
         while self._held and now - next(iter(self._held.values())).read_at >= KEEP_S:
             _, held = self._held.popitem(last=False)
+            self._wanted -= held.length
             self.bytes -= held.size
 
 

@@ -3,6 +3,9 @@
 A byte leaves this module only after the checksum of its cell was verified (INV-10); a cell's checksum is bound to
 its fragment and stripe, so bytes from a wrong place never verify. Data shards are read directly when they all
 answer; the first failure or a late answer asks further shards, and any k of them decode.
+
+A read holds two fetches: the one that it hands out, and the next. A message costs a node the same for one batch as for
+several, so all fetches but the first take several, as far as memory and the speed of the nodes allow.
 """
 
 from __future__ import annotations
@@ -10,11 +13,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import SegmentShape, pad
 from objstore.codec.windows import open_window, window_length
-from objstore.engine.cache import KEEP_S, Batch, BlobCache, cut
+from objstore.engine.cache import KEEP_S, BlobCache, cut
 from objstore.engine.peers import Peers
 from objstore.engine.tasks import Bell
 from objstore.model import limits
@@ -24,15 +28,22 @@ from objstore.model.manifest import BlobRef, FragmentId, segment_ranges
 from objstore.ports import Buffer
 from objstore.wire.messages import FragLocate, FragLocated, FragRead, FragVerify, Reply
 
-BATCH_BYTES = 4 * limits.MIB  # of object data fetched at once per read; the next batch is fetched meanwhile
-HEDGE_S = 0.15  # a shard later than this gets company from a parity shard
+BATCH_BYTES = 4 * limits.MIB  # of object data: the unit of the cache, and of fetches
+WIDE_BYTES = 128 * limits.MIB  # the fetches of a process share so much for further batches,
+WIDE_S = 0.25  # ... as many as came in this time lately,
+WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much from each node
+HEDGE_S = 0.15  # a shard later than this gets company from a parity shard; the first has so long for each batch
 READ_TIMEOUT_S = 4.0
 LOCATE_TIMEOUT_S = 2.0
 LOOKS_MAX = 7  # times everybody is asked where the shards of a segment are, before it counts as unreadable
 LOOK_AGAIN_S = 0.2  # pause before the second look, twice that before the third: 4.2 s in all
 INLINE_DECODE_BYTES_MAX = 64 * limits.KIB  # below this a thread costs more than the decoding
+_LEAST_S = 0.001  # the clock of a loop may show no time at all
 
-_Coming = asyncio.Future[Sequence[Buffer]]
+
+class _Fetch(NamedTuple):
+    buffers: asyncio.Future[Sequence[Buffer]]
+    wide_bytes: int  # beyond its first batch
 
 
 class BlobReader:
@@ -45,61 +56,84 @@ class BlobReader:
         self.sources = {"cache": 0, "nodes": 0}  # bytes read from there
         self._emptying: asyncio.TimerHandle | None = None
         self._reports: set[asyncio.Task[None]] = set()
+        self._long_reads = 0  # of more than a batch
+        self._wide_bytes = 0  # what the fetches that they hold have beyond a batch each
+        self._in_time = 0  # bytes that a fetch would bring in WIDE_S, by the last one of a batch or more
 
     async def read(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> AsyncIterator[Buffer]:
         """Bytes [offset, offset+length) of the concatenated blobs. Raises QuorumLost when fewer than k shards
         of a segment can be read."""
-        coming: list[_Coming] = []  # the batch that is sent now, and the one after it
+        coming: list[_Fetch] = []
+        self._long_reads += length > BATCH_BYTES
         try:
-            for batch in self._batches(blobs, offset, length):
-                coming.append(batch)
+            for fetch in self._fetches(blobs, offset, length):
+                coming.append(fetch)
+                self._wide_bytes += fetch.wide_bytes
                 if len(coming) == 2:
-                    for buffer in await coming[0]:
+                    for buffer in await coming[0].buffers:
                         yield buffer
-                    del coming[0]
-                    if batch.done():
+                    self._wide_bytes -= coming.pop(0).wide_bytes
+                    if fetch.buffers.done():
                         await asyncio.sleep(0)  # else nobody gets a turn beside a client that takes all at once
-            for batch in coming:
-                for buffer in await batch:
-                    yield buffer
-            coming.clear()
-        finally:
             if coming:
-                for batch in coming:
-                    batch.cancel()
-                await asyncio.gather(*coming, return_exceptions=True)
+                for buffer in await coming[0].buffers:
+                    yield buffer
+                self._wide_bytes -= coming.pop().wide_bytes
+        finally:
+            self._long_reads -= length > BATCH_BYTES
+            if coming:
+                for fetch in coming:
+                    self._wide_bytes -= fetch.wide_bytes
+                    fetch.buffers.cancel()
+                await asyncio.gather(*[fetch.buffers for fetch in coming], return_exceptions=True)
 
-    def _batches(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> Iterator[_Coming]:
-        """Each begins to be read when it is asked for. Whole stripes where the range allows."""
-        loop = asyncio.get_running_loop()
+    def _fetches(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> Iterator[_Fetch]:
+        """Each begins when it is asked for. Whole stripes where the range allows."""
+        loop, is_first = asyncio.get_running_loop(), True
         for piece in segment_ranges(blobs, offset, length):
             source: SegmentSource | None = None
-            batch_bytes = _batch_bytes(piece.blob)
+            blob, batch_bytes = piece.blob, _batch_bytes(piece.blob)
             start, stop = piece.offset, piece.offset + piece.length
             while start < stop:
                 number, skipped = divmod(start, batch_bytes)
-                size = min(stop - start, batch_bytes - skipped)
-                name = piece.blob.id, piece.segment, number
-                held = self._cache.find(name, loop.time())
-                self.sources["nodes" if held is None else "cache"] += size
+                end = narrow_end = min(stop, start - skipped + batch_bytes)
+                held = self._cache.find((blob.id, piece.segment, number), loop.time())
                 if held is not None:
-                    recalled: _Coming = loop.create_future()
-                    recalled.set_result(list(cut(held, skipped, size)))
-                    yield recalled
+                    buffers: asyncio.Future[Sequence[Buffer]] = loop.create_future()
+                    buffers.set_result(list(cut(held, skipped, end - start)))
                 else:
-                    source = source or SegmentSource(self, self._peers, piece.blob, piece.segment)
-                    is_whole = size == min(batch_bytes, source.shape.length - number * batch_bytes)
-                    yield loop.create_task(self._fetch(source, start, size, name if is_whole else None))
-                start += size
+                    width = 1 if is_first else self._width(blob)  # the first byte does not wait for more
+                    for further in range(number + 1, number + width):
+                        if end == stop or self._cache.find((blob.id, piece.segment, further), loop.time()):
+                            break
+                        end = min(stop, end + batch_bytes)
+                    source = source or SegmentSource(self, self._peers, blob, piece.segment)
+                    buffers = loop.create_task(self._fetch(source, start, end))
+                self.sources["nodes" if held is None else "cache"] += end - start
+                start, is_first = end, False
+                yield _Fetch(buffers, end - narrow_end)
 
-    async def _fetch(self, source: SegmentSource, start: int, size: int, name: Batch | None) -> Sequence[Buffer]:
-        """From nodes; kept under its name if it has one."""
-        buffers = await source.read(start, size)
-        if name is not None:
-            loop = asyncio.get_running_loop()
-            self._cache.add(name, buffers, loop.time())
-            if self._cache.bytes and self._emptying is None:
-                self._emptying = loop.call_later(KEEP_S, self._empty)
+    def _width(self, blob: BlobRef) -> int:
+        """How many batches a fetch may have now."""
+        batch_bytes = _batch_bytes(blob)
+        share = min(WIDE_BYTES - self._wide_bytes, WIDE_BYTES // (2 * max(1, self._long_reads)))
+        return min(batch_bytes + share, self._in_time, blob.k * WIDE_SHARD_BYTES) // batch_bytes
+
+    async def _fetch(self, source: SegmentSource, start: int, end: int) -> Sequence[Buffer]:
+        """Bytes [start, end) of a segment, from nodes; the whole batches among them are offered to the cache."""
+        loop, batch_bytes = asyncio.get_running_loop(), _batch_bytes(source.ref)
+        began = loop.time()
+        buffers = await source.read(start, end - start)
+        now = loop.time()
+        if end - start >= batch_bytes:
+            self._in_time = int((end - start) * WIDE_S / max(now - began, _LEAST_S))
+        for at in range(start + -start % batch_bytes, end, batch_bytes):
+            size = min(batch_bytes, source.shape.length - at)
+            if at + size <= end:
+                batch = buffers if size == end - start else list(cut(buffers, at - start, size))
+                self._cache.add((source.ref.id, source.segment, at // batch_bytes), batch, now)
+        if self._cache.bytes and self._emptying is None:
+            self._emptying = loop.call_later(KEEP_S, self._empty)
         return buffers
 
     def _empty(self) -> None:
@@ -269,8 +303,10 @@ class _Asking:
         self._peers = peers
         self._wanted = frozenset(wanted)
         self._stripes = range(first, last + 1)
+        self._hedge_s = HEDGE_S * max(1, len(self._stripes) * source.ref.k * source.ref.cell_size // BATCH_BYTES)
         self._bell = Bell()
         self._now = asyncio.get_running_loop().time
+        self._began = self._now()
         self._went_on = 0.0  # when the wait began, or a shard came since
         self._has_news = False  # there is something to decide: enough has come, or a shard failed
         self.got: dict[int, list[memoryview]] = {}
@@ -296,12 +332,12 @@ class _Asking:
         return count - len(chosen)
 
     async def wait(self) -> bool:
-        """Until something is to be decided. True: no shard has come for HEDGE_S."""
+        """Until something is to be decided. True: no shard has come in time."""
         self._went_on = self._now()
         while not self._has_news:
-            went_on = self._went_on
-            await self._bell.wait(went_on + HEDGE_S - self._now())
-            if self._went_on == went_on and not self._has_news:
+            pending = len(self.pending)
+            await self._bell.wait(self._went_on + self._hedge_s - self._now())
+            if len(self.pending) == pending and not self._has_news:
                 return True
         self._has_news = False
         return False
@@ -335,9 +371,11 @@ class _Asking:
             self._ask(shard, others)
             return
         self.pending.remove(shard)
-        self._went_on = self._now()
+        self._went_on, hedge_s = self._now(), self._hedge_s
+        if shard in self.got:  # so long it takes one that does not hang
+            self._hedge_s = min(hedge_s, max(HEDGE_S, self._went_on - self._began))
         self.is_degraded |= shard not in self.got
         self.has_enough = len(self.got) >= source.ref.k or self.got.keys() >= self._wanted
-        if self.has_enough or self.is_degraded or not self.pending:
-            self._has_news = True
+        self._has_news |= self.has_enough or self.is_degraded or not self.pending
+        if self._has_news or self._hedge_s < hedge_s:
             self._bell.ring()

@@ -3,7 +3,8 @@
 Small envelopes are written through that cache and read there. Large ones are not: to bring them in takes many times the
 CPU of reading them past it, most are read once, and a gateway keeps what it reads again (`objstore.engine.cache`). Only
 what clients read again and again is brought in, and only where that gains something: if the medium is slow, or the
-bytes go to a socket, which takes them from there without a copy.
+bytes go to a socket, which takes them from there without a copy. A medium is slow if it was never quick lately: single
+reads of any medium are, when they wait for others or for a core.
 """
 
 from __future__ import annotations
@@ -20,11 +21,13 @@ from objstore.node.fragments import INLINE_IO_MAX, FragmentStore, name_of, on_di
 from objstore.node.index import Held
 from objstore.node.pace import Pace
 from objstore.node.volumes import DIRECT_BYTES_MIN, Volumes
-from objstore.ports import Buffer, Payload
+from objstore.ports import Buffer, File, Payload
 from objstore.wire.messages import FragHead, FragRead, Ok, Reply
 
 MISSES = 2  # such reads of the same bytes; the next one brings them in
 MISSED_MAX = 1 << 15  # places of which that is known; some 200 bytes each
+SLOW_S_PER_MIB = 0.003  # a read that takes longer is slow (a short one has half of it),
+SLOW_READS = 16  # ... and so is the medium after so many in a row
 
 
 class Reads:
@@ -35,6 +38,7 @@ class Reads:
         self._volumes = volumes
         self._pace = pace
         self._missed: OrderedDict[tuple[bytes, int], int] = OrderedDict()  # how often; the latest last
+        self._slow_reads = 0
 
     async def head(self, request: FragHead, payload: Buffer) -> tuple[Reply, Buffer]:
         held = self._store.find(request.fragment)
@@ -51,7 +55,7 @@ class Reads:
             if self._is_direct(request, held):
                 if room is None or not self._pace.is_quick:  # rooms are few, so the loop is not held for long
                     return None
-                data = self._pace.timed(file.read_direct, request.length, offset, room)
+                data = self._from_medium(file, request.length, offset, room)
                 return (Ok(), data) if len(data) == request.length else None
         except OSError:  # `read` will say it
             return None
@@ -67,7 +71,7 @@ class Reads:
         async with self._store.budget.hold(length):
             if self._is_direct(request, held):
                 room = _room(request, payload)
-                if not request.backfill and (room is None or not self._pace.is_quick):
+                if not request.backfill and (room is None or self._slow_reads >= SLOW_READS):
                     self._note_miss(request)
                 return Ok(), await self._copy(request.fragment, held, offset, length, room)
             with contextlib.suppress(OSError):  # `_copy` will say it
@@ -75,6 +79,14 @@ class Reads:
                 if await on_disk(length, part.cache):
                     return Ok(), part
             return Ok(), await self._copy(request.fragment, held, offset, length)
+
+    def _from_medium(self, file: File, length: int, offset: int, room: memoryview | None) -> Buffer:
+        """In any thread; what they overwrite of each other's count does no harm."""
+        began = self._pace.now()
+        data = self._pace.timed(file.read_direct, length, offset, room)
+        is_slow = self._pace.now() - began > SLOW_S_PER_MIB * max(0.5, length / limits.MIB)
+        self._slow_reads = self._slow_reads + 1 if is_slow else 0
+        return data
 
     def _is_direct(self, request: FragRead, held: Held) -> bool:
         missed = self._missed.get((request.fragment, request.offset), 0)
@@ -107,7 +119,7 @@ class Reads:
             if length < INLINE_IO_MAX:
                 data: Buffer = file.pread(length, offset)
             else:
-                data = await on_disk(length, partial(self._pace.timed, file.read_direct, length, offset, room))
+                data = await on_disk(length, partial(self._from_medium, file, length, offset, room))
         except OSError as error:
             raise _unreadable(fragment, error) from error
         if len(data) != length:

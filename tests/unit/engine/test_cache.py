@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from objstore.engine.cache import KEEP_S, BlobCache, cut
+from objstore.engine.cache import CROWDED_BYTES, KEEP_S, BlobCache, cut
 from objstore.model.ids import BlobId
 
 KIB = 1024
@@ -72,3 +72,37 @@ def test_without_room_nothing_is_kept() -> None:
     cache = BlobCache(0)
     add(cache, 0, 0.0)
     assert cache.bytes == 0 and found(cache, 0.0) == []
+
+
+def reads_until_kept(cache: BlobCache, blob: BlobId, size: int) -> int:
+    for reads in range(1, 100):
+        cache.add((blob, 0, 0), [bytes(size)], 0.0)
+        if cache.find((blob, 0, 0), 0.0) is not None:
+            return reads
+    raise AssertionError("it is never kept")
+
+
+def crowded() -> BlobCache:
+    """More was read once than it could keep."""
+    cache = BlobCache(64 * KIB * KIB)
+    for number in range(65):
+        cache.add((BLOBS[19], 0, number), [bytes(KIB * KIB)], 0.0)
+    return cache
+
+
+def test_where_all_would_fit_the_second_read_is_kept_however_large() -> None:
+    cache = BlobCache(64 * KIB * KIB)
+    assert {reads_until_kept(cache, blob, KIB * KIB) for blob in BLOBS} == {2}
+
+
+def test_in_a_crowd_large_batches_take_more_reads_and_not_all_the_same() -> None:
+    cache = crowded()
+    assert {reads_until_kept(cache, blob, CROWDED_BYTES) for blob in BLOBS[:8]} == {2}
+    assert {reads_until_kept(cache, blob, 4 * CROWDED_BYTES) for blob in BLOBS[8:16]} == {2, 3, 4, 5}
+
+
+def test_a_crowd_that_has_gone_delays_nobody() -> None:
+    cache = crowded()
+    for _ in range(2):
+        cache.add((BLOBS[3], 0, 0), [bytes(4 * CROWDED_BYTES)], KEEP_S)
+    assert found(cache, KEEP_S) == [3]

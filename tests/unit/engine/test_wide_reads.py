@@ -1,0 +1,181 @@
+"""Long reads fetch several batches at once: the same bytes in fewer messages, within bounds of memory and time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any
+
+import pytest
+
+from objstore.engine import reading
+from objstore.engine.reading import BlobReader, SegmentSource
+from objstore.model import limits
+from objstore.model.manifest import BlobRef
+from objstore.wire.messages import FragRead
+from tests.sim.cluster import SimCluster
+from tests.sim.loop import run
+from tests.unit.repair.rig import body
+
+CELL = 4 * limits.KIB
+BATCH = 4 * CELL
+SEGMENT = 12 * BATCH
+SIZE = SEGMENT + 6 * BATCH + 100
+
+
+class Rig:
+    """An object of two segments, and a reader with a cache. `fetched`: segment, offset and batches of each fetch."""
+
+    def __init__(self, sim: SimCluster, blobs: tuple[BlobRef, ...], data: bytes) -> None:
+        self.sim, self.blobs, self.data = sim, blobs, data
+        self.reader = BlobReader(sim.engines[0].peers, 10 * SIZE)
+        self.fetched: list[tuple[int, int, float]] = []
+        self.delay_s = 0.0  # of each fetch
+
+    async def read(self, offset: int = 0, length: int = SIZE) -> list[float]:
+        """The batches of each fetch that it took."""
+        self.fetched.clear()
+        pieces = [bytes(piece) async for piece in self.reader.read(self.blobs, offset, length)]
+        assert b"".join(pieces) == self.data[offset : offset + length]
+        return [batches for _, _, batches in sorted(self.fetched)]
+
+    @contextlib.asynccontextmanager
+    async def beside_stalled(self, count: int) -> AsyncIterator[None]:
+        async with contextlib.AsyncExitStack() as stack:
+            for _ in range(count):
+                await anext(
+                    await stack.enter_async_context(contextlib.aclosing(self.reader.read(self.blobs, 1, SIZE - 1)))
+                )
+            await asyncio.sleep(reading.KEEP_S * 2 + 1)  # the cache is empty again
+            yield
+
+
+Case = Callable[[Rig], Coroutine[Any, Any, None]]
+
+
+@pytest.fixture
+def with_rig(monkeypatch: pytest.MonkeyPatch) -> Callable[[Case], None]:
+    monkeypatch.setattr(limits, "CELL_SIZE", CELL)
+    monkeypatch.setattr(limits, "SEGMENT_SIZE", SEGMENT)
+    monkeypatch.setattr(reading, "BATCH_BYTES", BATCH)
+    monkeypatch.setattr(reading, "WIDE_SHARD_BYTES", BATCH)
+    monkeypatch.setattr(reading, "WIDE_BYTES", 24 * BATCH)
+    read = SegmentSource.read
+
+    async def main(case: Case) -> None:
+        async with SimCluster(5, nodes=6, repairer_count=1) as sim:
+            engine, data = sim.engines[0], sim.random.randbytes(SIZE)
+            await engine.create_bucket("b")
+            rig = Rig(sim, (await engine.put_object("b", "k", body(data), SIZE, {})).blobs, data)
+
+            async def watched(source: SegmentSource, offset: int, length: int) -> Any:
+                rig.fetched.append((source.segment, offset, round(length / BATCH, 1)))
+                await asyncio.sleep(rig.delay_s)
+                return await read(source, offset, length)
+
+            monkeypatch.setattr(SegmentSource, "read", watched)
+            await rig.read(0, BATCH)  # it learns how fast nodes are
+            await asyncio.sleep(reading.KEEP_S * 2 + 1)
+            await case(rig)
+            await rig.reader.close()
+
+    return lambda case: run(lambda: main(case), 5)
+
+
+def test_all_fetches_but_the_first_are_wide_and_end_with_their_segment(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        assert await rig.read() == [1, 4, 4, 3, 4, 2]
+        assert await rig.read() == [1, 4, 4, 3, 4, 2]
+        assert await rig.read() == [], "each batch of them was kept, also the short last one"
+
+    with_rig(case)
+
+
+def test_what_is_kept_is_not_fetched_and_parts_of_batches_are_not_kept(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        for _ in range(2):
+            assert await rig.read(2 * BATCH + CELL * 2, 3 * BATCH) == [0.5, 2.5]
+        assert await rig.read(0, SEGMENT) == [1, 2, 4, 3]
+        assert rig.reader.sources == {"cache": 2 * BATCH, "nodes": 17 * BATCH}
+
+    with_rig(case)
+
+
+def test_any_range_is_right_whatever_is_kept(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        for _ in range(200):
+            offset = rig.sim.random.choice([rig.sim.random.randrange(SIZE), rig.sim.random.randrange(0, SIZE, BATCH)])
+            await rig.read(offset, rig.sim.random.randint(1, min(SIZE - offset, 7 * BATCH)))
+            await asyncio.sleep(rig.sim.random.choice([0, 0, 0, 6]))
+        assert min(rig.reader.sources.values()) > 10 * SIZE
+
+    with_rig(case)
+
+
+@pytest.mark.parametrize(("stalled", "widest"), [(1, 4), (4, 3), (8, 2), (12, 1)])
+def test_readers_share_the_memory_while_they_last(with_rig: Callable[[Case], None], stalled: int, widest: int) -> None:
+    async def case(rig: Rig) -> None:
+        async with rig.beside_stalled(stalled):
+            assert max(await rig.read()) == widest
+        assert max(await rig.read()) == 4
+
+    with_rig(case)
+
+
+def test_clients_that_stall_one_after_the_other_hold_no_more_than_there_is(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        rig.reader, rig.fetched = BlobReader(rig.sim.engines[0].peers), []
+        async with contextlib.AsyncExitStack() as stack:
+            for _ in range(12):
+                read = await stack.enter_async_context(contextlib.aclosing(rig.reader.read(rig.blobs, 0, SEGMENT)))
+                for _ in range(BATCH // CELL + 1):  # the first fetch is handed out, and two are held
+                    await anext(read)
+            await asyncio.sleep(1)
+            assert sum(batches - 1 for _, _, batches in rig.fetched) == reading.WIDE_BYTES / BATCH
+        assert await rig.read() == [1, 4, 4, 3, 4, 2]
+
+    with_rig(case)
+
+
+def test_a_node_that_hangs_holds_up_a_wide_fetch_no_longer_than_a_narrow_one(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        topology, loop = rig.sim.engines[0].peers.topology, asyncio.get_running_loop()
+        owner = topology.data_owners(topology.partition_of_blob(rig.blobs[0].id, 0))[1]
+        [late] = [machine for machine in rig.sim.machines if machine.service and machine.service.id == owner]
+        rig.sim.pause(late)
+        began = loop.time()
+        assert await rig.read(0, 5 * BATCH) == [1, 4]
+        assert reading.HEDGE_S <= loop.time() - began < 2 * reading.HEDGE_S
+        rig.sim.resume(late)
+
+    with_rig(case)
+
+
+def test_slow_nodes_are_asked_for_a_batch_at_a_time(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        rig.delay_s = 4 * reading.WIDE_S
+        assert (await rig.read(0, SEGMENT))[2:] == [1] * 7
+
+    with_rig(case)
+
+
+def test_a_wide_fetch_has_more_time_before_parity_is_asked_for(
+    with_rig: Callable[[Case], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else a network that is merely full would get half as much again to carry."""
+
+    async def case(rig: Rig) -> None:
+        peers, loop, shards = rig.sim.engines[0].peers, asyncio.get_running_loop(), set()
+        send = peers.send
+
+        def slowly(node: Any, request: Any, *rest: Any, **options: Any) -> None:
+            is_wide = isinstance(request, FragRead) and request.length > 3 * CELL
+            shards.update(request.fragment[-1:] if isinstance(request, FragRead) else b"")
+            loop.call_later(2 * reading.HEDGE_S * is_wide, lambda: send(node, request, *rest, **options))
+
+        monkeypatch.setattr(peers, "send", slowly)
+        assert await rig.read(0, 5 * BATCH) == [1, 4]
+        assert shards == {0, 1, 2, 3}
+
+    with_rig(case)
