@@ -343,7 +343,7 @@ CANARIES = (
         "next value under a later layout",
         WRITTEN,
         (Edit(" if taken.tag == target.tag else None", ""),),
-        "pytest tests/unit/repair/test_tombstones.py",
+        "pytest tests/unit/repair/test_tombstones_moving.py",
         "INV-28: a new owner, who has no floor, takes the next value of a register that was deleted and forgotten",
     ),
     Canary(
