@@ -12,6 +12,10 @@ settings.register_profile("untimed", settings(), deadline=None, suppress_health_
 settings.load_profile("untimed")
 
 
+def pytest_collection() -> None:
+    gc.disable()  # nearly all that is made from here on stays
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     if os.environ.get("OBJSTORE_LONG") == "1":
         return
@@ -24,3 +28,4 @@ def pytest_collection_finish() -> None:
     """Thousands of tests and their modules are not looked through for cycles again after each simulated cluster."""
     gc.collect()
     gc.freeze()
+    gc.enable()

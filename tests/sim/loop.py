@@ -3,8 +3,8 @@
 Nothing waits: when no callback is ready the clock jumps to the next timer. The same seed gives the same run.
 Callbacks belong to processes (`in_process`). One that is paused runs nothing at all until it goes on; of one that was
 killed, what still unwinds can neither start tasks nor reach disks or network.
-Uses private parts of asyncio's BaseEventLoop (`_ready`, `_scheduled`, `_selector`) and Handle (`_context`), so
-tests/unit/sim/test_loop.py holds what is relied on.
+It keeps callbacks and timers itself, as asyncio's way of that was a quarter of the time of a simulation. Of the private
+parts of BaseEventLoop it relies on `_run_once` and `_stopping`; tests/unit/sim/test_loop.py holds what is relied on.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from itertools import count
 from math import inf
 from typing import Any, TypeVar
 
+import msgspec
 import xxhash
 
 T = TypeVar("T")
@@ -27,6 +28,9 @@ T = TypeVar("T")
 PROCESS: contextvars.ContextVar[str] = contextvars.ContextVar("process", default="")
 LIFE: contextvars.ContextVar[int] = contextvars.ContextVar("life", default=0)  # of the process; killed, it has another
 _TURN = struct.Struct("<dI")
+_RESOLUTION_S = 1e-9
+_JUMP_S_MAX = 86_400  # of the clock in one turn
+_FEW_TIMERS = 100  # among so many, those that were cancelled stay until they are due
 
 
 class Deadlock(AssertionError):
@@ -37,16 +41,28 @@ class Endless(AssertionError):
     """The run goes on and on."""
 
 
-class _Selector:
-    def __init__(self, loop: SimLoop) -> None:
-        self._loop = loop
+class _Handle(msgspec.Struct, eq=False):
+    """As `asyncio.Handle`, and as `TimerHandle`."""
 
-    def select(self, timeout: float | None) -> list[object]:
-        self._loop.advance(timeout)
-        return []
+    callback: Callable[..., object] | None  # None: it was cancelled
+    args: tuple[Any, ...]
+    context: contextvars.Context
+    at: float = 0.0
+    waits_in: SimLoop | None = None  # among its timers
 
-    def close(self) -> None:
-        return None
+    def cancel(self) -> None:
+        if self.callback is not None and self.waits_in is not None:
+            self.waits_in.cancelled_timers += 1
+        self.callback, self.args = None, ()
+
+    def cancelled(self) -> bool:
+        return self.callback is None
+
+    def when(self) -> float:
+        return self.at
+
+    def __lt__(self, other: _Handle) -> bool:
+        return False  # of timers for the same moment none comes first
 
 
 class _Task(asyncio.Task[T]):
@@ -72,13 +88,15 @@ class SimLoop(asyncio.BaseEventLoop):
         self.lives: dict[str, int] = {}  # process -> how often it was killed
         self.slow_jobs: dict[str, float] = {}  # process with a slow disk -> the longest that an executor job takes
         self._history = xxhash.xxh3_64()
-        self._held: list[asyncio.Handle] = []  # callbacks of paused processes
+        self.cancelled_timers = 0  # about so many of those that wait
+        self._due: list[_Handle] = []  # in the next turn
+        self._timers: list[tuple[float, _Handle]] = []  # a heap
+        self._held: list[_Handle] = []  # callbacks of paused processes
         self._now = 1000.0
-        self._clock_resolution = 1e-9
-        self._selector = _Selector(self)
         self.tasks_of: dict[str, dict[asyncio.Task[Any], None]] = {}
         self._numbers = count()  # of tasks
-        self.set_task_factory(self._make_task)  # type: ignore[arg-type]
+
+    get_debug = bool  # never; each future asks
 
     def time(self) -> float:
         return self._now
@@ -92,48 +110,74 @@ class SimLoop(asyncio.BaseEventLoop):
         for part in parts:
             self._history.update(part)
 
-    def advance(self, timeout: float | None) -> None:
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        handle = _Handle(callback, args, contextvars.copy_context() if context is None else context)
+        self._due.append(handle)
+        return handle
+
+    call_soon_threadsafe = call_soon
+
+    def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        handle = _Handle(callback, args, contextvars.copy_context() if context is None else context, when, self)
+        heapq.heappush(self._timers, (when, handle))
+        return handle
+
+    def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        return self.call_at(self._now + delay, callback, *args, context=context)
+
+    def _run_once(self) -> None:
+        self._advance()
+        due, self._due = self._due, []
+        if self.paused or self._held:  # what a process has missed comes first when it goes on
+            handles = [*self._held, *due]
+            self._held = [handle for handle in handles if handle.context.get(PROCESS) in self.paused]
+            due = [handle for handle in handles if handle.context.get(PROCESS) not in self.paused]
+            del handles
+        if len(due) > 1:
+            self.random.shuffle(due)
+            due.reverse()
+        self._history.update(_TURN.pack(self._now, len(due)))
+        while due:
+            handle = due.pop()
+            if handle.callback is not None:
+                try:
+                    handle.context.run(handle.callback, *handle.args)
+                except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - as every loop
+                    self.call_exception_handler({"message": f"Exception in {handle.callback}", "exception": error})
+
+    def _advance(self) -> None:
+        """To the next timer, if nothing is due before. Makes due those of that moment."""
         self.steps += 1
-        if timeout is None:
-            raise Deadlock("every coroutine waits for something that nobody will do")
-        if timeout > 0 and all(_process_of(handle) in self.paused for handle in self._held):
-            self._now += timeout
+        timers = self._timers
+        if _FEW_TIMERS < len(timers) < 2 * self.cancelled_timers:
+            timers[:] = [timer for timer in timers if timer[1].callback is not None]
+            heapq.heapify(timers)
+            self.cancelled_timers = 0
+        while timers and timers[0][1].callback is None:
+            self.cancelled_timers -= 1
+            heapq.heappop(timers)
+        if not self._due and not self._stopping:  # type: ignore[attr-defined]
+            if not timers:
+                raise Deadlock("every coroutine waits for something that nobody will do")
+            if not self._held or all(handle.context.get(PROCESS) in self.paused for handle in self._held):
+                self._now += min(max(0, timers[0][0] - self._now), _JUMP_S_MAX)
         if self._now > self.ends_at:
             raise Endless(f"not done after {self._now - 1000.0:.0f} s")
-        ready = self._ready  # type: ignore[attr-defined]
-        timers = self._scheduled  # type: ignore[attr-defined]
-        while timers and timers[0].when() < self._now + self._clock_resolution:
-            timer = heapq.heappop(timers)
-            timer._scheduled = False
-            ready.append(timer)
-        if self.paused or self._held:
-            self._hold(ready)
-        if len(ready) > 1:
-            shuffled = list(ready)
-            self.random.shuffle(shuffled)
-            ready.clear()
-            ready.extend(shuffled)
-        self._history.update(_TURN.pack(self._now, len(ready)))
-
-    def _hold(self, ready: Any) -> None:
-        """Keep back what belongs to paused processes; what they missed comes first when they go on."""
-        handles = [*self._held, *ready]
-        self._held = [handle for handle in handles if _process_of(handle) in self.paused]
-        ready.clear()
-        ready.extend(handle for handle in handles if _process_of(handle) not in self.paused)
+        while timers and timers[0][0] < self._now + _RESOLUTION_S:
+            _, handle = heapq.heappop(timers)
+            handle.waits_in = None
+            self._due.append(handle)
 
     def is_dead(self) -> bool:
         """Does the running code belong to a process that was killed?"""
         process = PROCESS.get()
         return LIFE.get() != self.lives.get(process, 0)
 
-    def _make_task(
-        self, loop: asyncio.AbstractEventLoop, coro: Coroutine[Any, Any, T], **kwargs: Any
-    ) -> asyncio.Task[T]:
-        task = _Task(next(self._numbers), coro, loop=loop, **kwargs)
+    def create_task(self, coro: Coroutine[Any, Any, T], **kwargs: Any) -> asyncio.Task[T]:  # type: ignore[override]
+        task = _Task(next(self._numbers), coro, loop=self, **kwargs)
         mine = self.tasks_of.setdefault(PROCESS.get(), {})
         mine[task] = None
-        task.add_done_callback(lambda done: mine.pop(done, None))
+        task.add_done_callback(mine.pop)
         if self.is_dead():
             task.cancel()
         return task
@@ -163,22 +207,11 @@ class SimLoop(asyncio.BaseEventLoop):
         """How long the next executor job takes."""
         return self.random.uniform(0, self.slow_jobs.get(PROCESS.get(), 0.002))
 
-    def _process_events(self, event_list: object) -> None:
-        return None
-
-    def _write_to_self(self) -> None:
-        return None
-
     def kill(self, process: str) -> None:
         """SIGKILL: its tasks unwind, and nothing they do meanwhile leaves the process (`is_dead`)."""
         self.lives[process] = self.lives.get(process, 0) + 1
         for task in list(self.tasks_of.get(process, ())):
             task.cancel()
-
-
-def _process_of(handle: asyncio.Handle) -> str | None:
-    context: contextvars.Context = handle._context  # type: ignore[attr-defined]
-    return context.get(PROCESS)
 
 
 def _finish(future: asyncio.Future[T], result: T) -> None:
