@@ -102,7 +102,7 @@ class FollowedRegisters:
 
     async def read(self, node: NodeId, partitions: Sequence[int]) -> list[Part]:
         """What is known to have changed there; raises an ObjstoreError."""
-        keys = [[*self._changed[partition]] for partition in partitions]
+        keys = [sorted(self._changed[partition]) for partition in partitions]  # a simulation is replayed by its seed
         request = RegLook([*partitions], keys, self._marks.get(node, 0))
         reply, _ = await ask(self._calls, node, request, RegLooked, timeout_s=limits.RPC_TIMEOUT_S)
         later = reply.later or ([],) * len(keys)  # an older release tells none

@@ -38,7 +38,7 @@ def test_without_faults_nothing_fails(seed: int) -> None:
     assert not run_seed(seed, without_faults=True)
 
 
-@pytest.mark.parametrize("seed", [3, 87])
+@pytest.mark.parametrize("seed", [3, 6, 87])
 @pytest.mark.long
 def test_a_seed_is_the_same_run_in_every_process(seed: int) -> None:
     assert not run_twice(seed).wrong
