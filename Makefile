@@ -36,7 +36,7 @@ clients: $(VENV)/.installed-test
 
 prove: clients
 	$(BIN)/python -m tests.sim.explorer --schedules $(SCHEDULES) --jobs 2
-	$(BIN)/python -m tests.sim --start 20 --seeds 2180 --jobs 2 --minutes $(SIM_MINUTES)
+	$(BIN)/python -m tests.sim --start 10 --seeds 2190 --jobs 2 --minutes $(SIM_MINUTES)
 	$(BIN)/python -m tests.sim --start 100000 --seeds 200 --jobs 2 --minutes 3  # with boards
 	$(BIN)/python -m tests.sim --canaries --jobs 2
 	OBJSTORE_LONG=1 $(BIN)/pytest -n 2 --dist worksteal -m "long and not process"

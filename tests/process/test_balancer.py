@@ -138,6 +138,7 @@ def by_boto3(s3: Any) -> RoundOf:
     return round_of
 
 
+@pytest.mark.long
 def test_a_killed_gateway_costs_no_request_that_can_be_sent_again(balanced: Balanced) -> None:
     cluster, client, front = balanced
     cluster.wait_healthy(60)

@@ -85,9 +85,8 @@ def volumes(cluster: LocalCluster, name: str) -> list[Path]:
     return damage.volumes(cluster.folder / "data" / name)
 
 
-@pytest.mark.parametrize(
-    "harm", [flip, *(pytest.param(harm, marks=pytest.mark.long) for harm in (change_places, shorten, remove))]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("harm", [flip, change_places, shorten, remove])
 def test_damage_on_two_nodes_is_never_served_and_always_repaired(
     cluster: LocalCluster, harm: Callable[[LocalCluster], None]
 ) -> None:
@@ -103,6 +102,7 @@ def test_damage_on_two_nodes_is_never_served_and_always_repaired(
     cluster.start("n1", "n8")
 
 
+@pytest.mark.long
 def test_a_read_that_meets_damage_has_it_repaired_without_any_other_help(cluster: LocalCluster) -> None:
     client = cluster.s3_client()
     fragments = sum(damage.count(cluster, name) for name in TWO)

@@ -93,6 +93,7 @@ class Writer:
             del self.kept[key]
 
 
+@pytest.mark.long
 def test_a_full_disk_refuses_writes_deletes_go_on_and_the_space_comes_back(cluster: LocalCluster, disk: Path) -> None:
     with gateways(cluster) as clients:
         clients["g1"].create_bucket("full")

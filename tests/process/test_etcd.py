@@ -45,6 +45,7 @@ def wait_requests(loads: list[Traffic], more: int, timeout_s: float = 60.0) -> N
         time.sleep(0.05)
 
 
+@pytest.mark.long
 def test_the_leader_of_etcd_is_killed_and_no_request_fails(three: etcd.Etcd, tmp_path: Path) -> None:
     with Served(tmp_path / "cluster", three.urls, repairers=1) as cluster:
         cluster.wait_healthy()

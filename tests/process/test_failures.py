@@ -56,6 +56,7 @@ def take_both_ways(faults: Faults, load: Load, killed: str, paused: str) -> None
     outlast(load)
 
 
+@pytest.mark.long
 def test_any_two_nodes_killed_and_stopped_fail_no_request(cluster: LocalCluster) -> None:
     with under_load(cluster, 1) as (load, faults):
         take_both_ways(faults, load, "n2", "n5")

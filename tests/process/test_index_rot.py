@@ -93,6 +93,7 @@ def test_the_indexes_of_two_stopped_nodes_rot(cluster: LocalCluster, flips: int)
     heal(cluster)
 
 
+@pytest.mark.long
 def test_the_store_of_the_coordinator_rots(cluster: LocalCluster) -> None:
     client, data = cluster.s3_client(), cluster.folder / "data" / "c1"
     cluster.stop("c1")

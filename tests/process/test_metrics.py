@@ -142,6 +142,7 @@ def told_while_a_worker_ends(cluster: LocalCluster) -> float | None:
         return None
 
 
+@pytest.mark.long
 def test_a_bucket_is_kept_within_its_quota_and_told_of(cluster: LocalCluster) -> None:
     client = cluster.s3_client()
     client.create_bucket("narrow")

@@ -61,6 +61,7 @@ def test_pause_look_at_the_damage_resume_and_read_the_receipt(cluster: LocalClus
     objstore(cluster, "repair", "now", name)
 
 
+@pytest.mark.long
 def test_orders_are_followed_and_shown(shared: LocalCluster) -> None:
     assert "budget      auto" in objstore(shared, "repair", "status")
     assert "paused by an operator for 1 h" in objstore(shared, "repair", "pause", "90m")
@@ -68,6 +69,7 @@ def test_orders_are_followed_and_shown(shared: LocalCluster) -> None:
     assert "idle" in objstore(shared, "repair", "resume")
 
 
+@pytest.mark.long
 def test_wrong_orders_are_refused_with_a_word_on_what_is_right(shared: LocalCluster) -> None:
     assert "is no duration" in objstore(shared, "repair", "pause", "soon", code=2)
     assert '"auto" or "unlimited", or default' in objstore(shared, "repair", "budget", "fast", code=2)

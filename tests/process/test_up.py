@@ -211,6 +211,7 @@ def test_a_start_in_the_background_that_is_killed_is_said(tmp_path: Path) -> Non
     assert up.returncode == 1 and "the start was ended by SIGKILL" in said
 
 
+@pytest.mark.long
 def test_ctrl_c_ends_a_cluster_in_the_foreground_without_a_traceback(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with subprocess.Popen(

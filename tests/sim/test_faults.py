@@ -9,10 +9,11 @@ import pytest
 from tests.sim.plan import draw
 from tests.sim.runner import run_seed
 from tests.sim.search import run_twice, search
+from tests.sim.seeds import first_of
 
 ROOT = Path(__file__).parents[2]
-SEEDS = range(20)  # and those that once failed, below; `make prove` goes on from there
-AT_A_TIME = 10
+SEEDS = range(10)  # and those that once failed, below; `make prove` goes on from there
+AT_A_TIME = 5
 REGRESSIONS = {
     20: "an operator's change of the layout whose answer was lost",
     652: "reads ask members whose lease this gateway does not know of",
@@ -33,7 +34,7 @@ def test_what_once_failed(seed: int) -> None:
     assert not run_seed(seed), str(draw(seed))
 
 
-@pytest.mark.parametrize("seed", range(9000, 9010))
+@pytest.mark.parametrize("seed", first_of(3, range(9000, 9010)))
 def test_without_faults_nothing_fails(seed: int) -> None:
     assert not run_seed(seed, without_faults=True)
 

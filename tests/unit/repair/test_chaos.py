@@ -16,6 +16,7 @@ from objstore.model.errors import ObjstoreError, Unavailable
 from tests.sim.cluster import SimCluster, SimNode
 from tests.sim.loop import run
 from tests.sim.network import NetworkFaults
+from tests.sim.seeds import first_of
 from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get, is_full
 
 FAST = replace(SETTINGS, out_after_s=3.0, garbage_delay_s=4.0, orphan_age_s=20.0, orphan_round_s=5.0)
@@ -86,7 +87,7 @@ class Chaos:
         assert listed <= {*self.acked, *self.unknown}
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", first_of(2, range(5)))
 def test_after_any_trouble_all_is_there_and_whole_again(seed: int) -> None:
     async def main() -> None:
         async with MappedCluster(seed, faults=NetworkFaults(loss=0.002)) as sim:

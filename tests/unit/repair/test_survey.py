@@ -40,6 +40,7 @@ from tests.sim.checks import held_fragments
 from tests.sim.cluster import SimClock, SimCluster
 from tests.sim.loop import run
 from tests.sim.network import SimTransport
+from tests.sim.seeds import first_of
 from tests.unit.repair.rig import MappedCluster, body, machine_of
 
 
@@ -143,7 +144,7 @@ def test_no_list_is_read_of_an_empty_node_and_nothing_missed_that_comes_meanwhil
     run(main, 21)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", first_of(3, range(8)))
 def test_what_nodes_tell_of_changes_is_what_they_hold(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """While fragments and registers come and go, nodes restart, answers are lost, and more has changed than a node
     remembers."""
