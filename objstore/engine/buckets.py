@@ -40,7 +40,7 @@ CACHE_S = 2.0  # how long a bucket is taken from memory; commits are checked aga
 
 @dataclass(slots=True)
 class _Known:
-    until: float  # monotonic seconds
+    until: float  # monotonic seconds; CACHE_S after the look began that found it so
     state: BucketState
     info: BucketInfo
     raw: bytes | None  # the register that says so: most reads find it again
@@ -69,8 +69,9 @@ class Buckets:
                 raise BucketAlreadyExists(f"bucket {name!r} exists already")
             return _written(msgspec.structs.replace(new, ended=ended_in(body)))
 
+        began = self._clock.monotonic()
         await self._registers.change(bucket_key(name), change)
-        self._remember(name, new)
+        self._remember(name, began, new)
         return bucket_info(name, new)
 
     async def configure(self, name: str, edit: Callable[[BucketState], BucketState]) -> BucketInfo:
@@ -116,7 +117,7 @@ class Buckets:
         now = self._clock.monotonic()
         if (value := self._registers.peek(bucket_key(name))) is not None:
             answer: asyncio.Future[BucketState | None] = asyncio.get_running_loop().create_future()
-            answer.set_result(self._learn(name, value))
+            answer.set_result(self._learn(name, now, value))
             if (known := self._cache.get(name)) is not None:
                 known.answer, known.asked_at = answer, now
             return answer
@@ -197,22 +198,27 @@ class Buckets:
 
     async def _read(self, name: str) -> BucketState | None:
         """It has no data; but only what is read with them is kept, and each write asks for it twice."""
-        return self._learn(name, await self._registers.read(bucket_key(name), with_data=True))
+        began = self._clock.monotonic()
+        return self._learn(name, began, await self._registers.read(bucket_key(name), with_data=True))
 
-    def _learn(self, name: str, value: Value) -> BucketState | None:
+    def _learn(self, name: str, began: float, value: Value) -> BucketState | None:
         known = self._cache.get(name)
         if known is not None and known.raw == value.state:
-            known.until = self._clock.monotonic() + CACHE_S
+            known.until = max(known.until, began + CACHE_S)
             return known.state
         state = living(body_of(value))
-        if state is None:
-            self._cache.pop(name, None)
-            return None
-        self._remember(name, state, value.state)
+        self._remember(name, began, state, value.state)
         return state
 
-    def _remember(self, name: str, state: BucketState, raw: bytes | None = None) -> None:
-        self._cache[name] = _Known(self._clock.monotonic() + CACHE_S, state, bucket_info(name, state), raw)
+    def _remember(self, name: str, began: float, state: BucketState | None, raw: bytes | None = None) -> None:
+        """An answer is as old as its question: one that comes late must not bring back a policy that was revoked."""
+        known, until = self._cache.get(name), began + CACHE_S
+        if known is not None and known.until > until:
+            return
+        if state is None:
+            self._cache.pop(name, None)
+        else:
+            self._cache[name] = _Known(until, state, bucket_info(name, state), raw)
 
 
 def leave(asked: asyncio.Future[BucketState | None]) -> None:

@@ -21,28 +21,34 @@ class Recent(Generic[V]):
         self._age_s = age_s
         self._names_max = names_max
         self._known: OrderedDict[str, tuple[float, V]] = OrderedDict()
-        self._finding: dict[str, asyncio.Task[V]] = {}
+        self._finding: dict[str, tuple[float, asyncio.Task[V]]] = {}  # the latest, and until when it counts
 
     async def get(self, name: str) -> V:
         """At most `age_s` old."""
-        known = self._known.get(name)
-        if known is not None and self._clock.monotonic() < known[0]:
+        known, now = self._known.get(name), self._clock.monotonic()
+        if known is not None and now < known[0]:
             return known[1]
-        task = self._finding.get(name)
-        if task is None:
-            task = self._finding[name] = asyncio.ensure_future(self._ask(name))
-            task.add_done_callback(lambda _: self._finding.pop(name, None))
-        return await asyncio.shield(task)
+        finding = self._finding.get(name)
+        if finding is None or now >= finding[0]:  # what that one has read by now may be too old
+            until = now + self._age_s  # from before the reads: what changes while they run is seen in time
+            finding = self._finding[name] = until, asyncio.ensure_future(self._ask(name, until))
+        return await asyncio.shield(finding[1])
 
     def peek(self, name: str) -> V | None:
         """As `get`; None where that would have to wait."""
         known = self._known.get(name)
         return known[1] if known is not None and self._clock.monotonic() < known[0] else None
 
-    async def _ask(self, name: str) -> V:
-        asked = self._clock.monotonic()  # before the reads: what changes while they run is seen in time
-        found = await self._find(name)
-        self._known[name] = (asked + self._age_s, found)
+    async def _ask(self, name: str, until: float) -> V:
+        try:
+            found = await self._find(name)
+        finally:
+            is_latest = name in self._finding and self._finding[name][1] is asyncio.current_task()
+            if is_latest:
+                del self._finding[name]
+        if not is_latest:
+            return found
+        self._known[name] = (until, found)
         self._known.move_to_end(name)
         while len(self._known) > self._names_max:
             self._known.popitem(last=False)

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from objstore.engine.buckets import _Shared
+from objstore.engine.buckets import CACHE_S, _Shared
 from objstore.engine.engine import Engine
 from objstore.engine.peers import ToldBy
 from objstore.model.errors import NoSuchBucket, QuorumLost
 from objstore.model.ids import NodeId
+from objstore.model.records import Value
 from objstore.wire.messages import RegRead, RegReads, Request
 from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
@@ -177,3 +180,50 @@ def test_writes_do_not_read_a_bucket_again_that_another_gateway_has_made(
             assert sent and RegRead not in sent and RegReads not in sent
 
     run(main, 4)
+
+
+@pytest.mark.parametrize("through", [0, 1])
+def test_a_late_answer_does_not_bring_back_what_was_configured_before(through: int) -> None:
+    async def main() -> None:
+        async with SimCluster(1, nodes=6) as sim:
+            one, now = sim.engines[0], asyncio.get_running_loop().time
+            await sim.engines[1].create_bucket("b", config={"policy": b"allow"})
+            read, delays = one.registers.read, [3.0]
+
+            async def late(*what: Any, **how: Any) -> Value:
+                delay_s = delays.pop() if delays else 0.0
+                value = await read(*what, **how)
+                await asyncio.sleep(delay_s)
+                return value
+
+            one.registers.read = late  # type: ignore[method-assign]
+            first = asyncio.ensure_future(one.get_bucket("b", fresh=False))
+            await asyncio.sleep(0.1)
+            await sim.engines[through].configure_bucket("b", lambda state: replace(state, config={"policy": b"deny"}))
+            end = now() + 6
+            while now() < end:
+                assert (await one.get_bucket("b", fresh=False)).config == {"policy": b"deny"}
+                await asyncio.sleep(0.05)
+            assert (await first).config == {"policy": b"allow"}
+
+    run(main, 1)
+
+
+def test_a_bucket_is_as_old_as_the_question_for_it() -> None:
+    async def main() -> None:
+        async with SimCluster(1, nodes=6) as sim:
+            one, two = sim.engines
+            await two.create_bucket("b")
+            read = one.registers.read
+
+            async def late(*what: Any, **how: Any) -> Value:
+                value = await read(*what, **how)
+                await two.configure_bucket("b", lambda state: replace(state, config={"policy": b"deny"}))
+                await asyncio.sleep(CACHE_S)
+                return value
+
+            one.registers.read = late  # type: ignore[method-assign]
+            assert (await one.get_bucket("b", fresh=False)).config == {}
+            assert (await one.get_bucket("b", fresh=False)).config == {"policy": b"deny"}
+
+    run(main, 1)

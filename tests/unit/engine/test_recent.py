@@ -76,3 +76,27 @@ def test_the_oldest_answers_go_first_and_failures_are_not_kept() -> None:
         assert await recent.get("d") == 2
 
     asyncio.run(main())
+
+
+def test_a_lookup_that_began_too_long_ago_is_neither_joined_nor_kept() -> None:
+    async def main() -> None:
+        clock, began, go_on, keys = ManualClock(), asyncio.Event(), asyncio.Event(), {"a": "valid"}
+
+        async def find(name: str) -> str:
+            found = keys[name]
+            if not began.is_set():
+                began.set()
+                await go_on.wait()
+            return found
+
+        recent = Recent(find, clock, 1.5, 10)
+        slow = asyncio.ensure_future(recent.get("a"))
+        await began.wait()
+        keys["a"] = "revoked"
+        clock.advance(1.5)
+        assert await asyncio.wait_for(recent.get("a"), 5) == "revoked"
+        go_on.set()
+        assert await slow == "valid"
+        assert recent.peek("a") == "revoked"
+
+    asyncio.run(main())
