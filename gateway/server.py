@@ -15,6 +15,7 @@ import ssl
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Any, cast
 
 from aiohttp import web
@@ -74,7 +75,8 @@ class _Connection(Lender):
     `begin`: the first bytes of a request that another process has read."""
 
     __slots__ = (
-        "_answered", "_begin", "_begun", "_gateway", "_has_begun", "_has_ended", "_held", "_outbox", "_peer", "_writing"
+        "_answered", "_begin", "_begun", "_gateway", "_has_begun", "_has_ended", "_held", "_outbox", "_peer", "_unsent",
+        "_watch", "_writing",
     )  # fmt: skip
 
     def __init__(self, manager: _Server, begin: bytes, **options: Any) -> None:
@@ -91,6 +93,8 @@ class _Connection(Lender):
         self._held = b""  # that one, while it is kept from the parser: it may be answered without
         self._writing: asyncio.Task[Whole] | None = None  # the last one that was begun with its body
         self._peer = Client("", secure=False)
+        self._watch: asyncio.TimerHandle | None = None  # over a client that has to take what waits for it
+        self._unsent = 0.0  # bytes, when that was set; inf: it has taken some since
 
     async def start(self) -> None:
         self._has_begun = True
@@ -98,6 +102,7 @@ class _Connection(Lender):
             self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
             self._keepalive_handle = self._loop.call_at(self._next_keepalive_close_time, self._process_keepalive)
         await super().start()
+        self._watch_reader(self.transport)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -199,7 +204,35 @@ class _Connection(Lender):
 
     def force_close(self) -> None:
         self._catch_up()
+        transport = self.transport
         super().force_close()
+        self._watch_reader(transport)
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        self._watch_reader(self.transport)
+
+    def resume_writing(self) -> None:
+        self._unsent = inf
+        super().resume_writing()
+
+    def _watch_reader(self, transport: asyncio.Transport | None) -> None:
+        """A full buffer, and the end of a connection, wait for the client: not for ever, if it takes nothing."""
+        if self._watch is None and transport is not None and (unsent := self._waits_for_reader(transport)):
+            self._unsent = unsent
+            self._watch = self._loop.call_later(self._gateway.settings.send_idle_s, self._look_at_reader, transport)
+
+    def _look_at_reader(self, transport: asyncio.Transport) -> None:
+        self._watch = None
+        if self._waits_for_reader(transport) >= self._unsent:
+            transport.abort()
+        else:
+            self._watch_reader(transport)
+
+    def _waits_for_reader(self, transport: asyncio.Transport) -> int:
+        """Bytes. The end of TLS has a time limit of its own."""
+        waits = not self._peer.secure if transport.is_closing() else self._paused
+        return transport.get_write_buffer_size() if waits else 0
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """A write stays begun: if it was parsed already, its handler is still to come, and must not do it again."""
@@ -209,6 +242,8 @@ class _Connection(Lender):
             begun.looking.task.cancel()
             self._gateway.let_go(self)
         super().connection_lost(exc)
+        if self._watch is not None:
+            self._watch.cancel()
 
     def handle(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
         begun, self._begun = self._begun, None

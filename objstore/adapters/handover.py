@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 import time
@@ -31,6 +32,7 @@ class Line:
         self._end = end
         self._loop = asyncio.get_running_loop()
         self._taking: set[asyncio.Task[None]] = set()
+        self._take: Take | None = None
         self.is_open = True
 
     @classmethod
@@ -44,7 +46,8 @@ class Line:
     def listen(self, heard: Heard, take: Take) -> None:
         """`heard` gets messages, and b"" when the other end is gone. `take` makes the protocol of a connection of which
         these bytes were read already."""
-        self._loop.add_reader(self._end, self._receive, heard, take)
+        self._take = take
+        self._loop.add_reader(self._end, self._receive, heard)
 
     def say(self, message: bytes) -> None:
         """It is lost if the other process has much to read, or is gone."""
@@ -63,26 +66,38 @@ class Line:
         return True
 
     def close(self) -> None:
+        """Connections that are on their way here are still taken: who gave them has let go of them."""
         if self.is_open:
             self.is_open = False
             self._loop.remove_reader(self._end)
+            with contextlib.suppress(OSError):
+                self._end.shutdown(socket.SHUT_RD)
+                while self._take is not None and self._next() != b"":
+                    pass
             self._end.close()
 
-    def _receive(self, heard: Heard, take: Take) -> None:
+    def _receive(self, heard: Heard) -> None:
         try:
-            message, files, _, _ = socket.recv_fds(self._end, MESSAGE_BYTES_MAX, 1)
+            message = self._next()
         except BlockingIOError:
             return
         except OSError:
-            message, files = b"", []
-        if files:
-            task = self._loop.create_task(self._serve(socket.socket(fileno=files[0]), message, take))
-            self._taking.add(task)
-            task.add_done_callback(self._taking.discard)
-            return
-        if not message:
+            message = b""
+        if message == b"":
             self.close()
-        heard(message)
+        if message is not None:
+            heard(message)
+
+    def _next(self) -> bytes | None:
+        """A message; None: it was a connection, which is served now."""
+        message, files, _, _ = socket.recv_fds(self._end, MESSAGE_BYTES_MAX, 1)
+        if not files:
+            return message
+        assert self._take is not None
+        task = self._loop.create_task(self._serve(socket.socket(fileno=files[0]), message, self._take))
+        self._taking.add(task)
+        task.add_done_callback(self._taking.discard)
+        return None
 
     async def _serve(self, connection: socket.socket, begin: bytes, take: Take) -> None:
         connection.setblocking(False)

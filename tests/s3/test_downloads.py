@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import random
 import socket
+import time
 from collections.abc import AsyncIterator
 from itertools import cycle
 from pathlib import Path
@@ -15,7 +18,7 @@ import pytest
 from objstore.engine.frozen import Frozen, freeze
 from objstore.model.limits import MIB
 from objstore.ports import Buffer
-from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway, self_signed
+from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, LocalGateway, local_gateway, self_signed
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.test_service import connect, serving
 
@@ -82,3 +85,36 @@ def test_it_ends_for_a_client_that_takes_nothing(pieces: Any, leaves: bool) -> N
         gateway.close(30.0).result(20)
         assert dict(gateway.running.traffic.requests["GetObject"]) == {499: 1}
         assert leaves or not stuck.answer().complete
+
+
+def narrowed(gateway: LocalGateway) -> asyncio.Transport:
+    """The gateway's end of its only connection, of which sockets hold little from now on."""
+    [connection] = gateway.running._server.connections
+    assert connection.transport is not None
+    connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    return connection.transport
+
+
+@pytest.mark.parametrize("times", [{"keep_alive_s": 0.5}, {}], ids=["until it is closed", "until its buffer is full"])
+def test_a_client_that_takes_no_small_answers_does_not_keep_its_connection(times: dict[str, float]) -> None:
+    with serving(MemoryEngine(boards=True), send_idle_s=0.3, **times) as (gateway, wire):
+        wire.request("PUT", "/bucket/k", DATA[:30_000])
+        transport, get = narrowed(gateway), wire.head("GET", "/bucket/k", {})[0]
+        enough = 1 if times else transport.get_write_buffer_limits()[1] + 1
+        deadline = time.monotonic() + 20
+        while gateway.running._server.connections:
+            assert time.monotonic() < deadline
+            if not transport.is_closing() and transport.get_write_buffer_size() < enough:
+                with contextlib.suppress(ConnectionError):
+                    wire.send(get)
+            time.sleep(0.05)
+
+
+def test_a_client_that_takes_its_answers_slowly_keeps_its_connection() -> None:
+    with serving(MemoryEngine(boards=True), send_idle_s=1.0) as (gateway, wire):
+        wire.request("PUT", "/bucket/k", DATA[:60_000])
+        narrowed(gateway)
+        wire.send(50 * wire.head("GET", "/bucket/k", {})[0])
+        for _ in range(50):
+            assert wire.answer().body == DATA[:60_000]
+            time.sleep(0.05)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle
@@ -167,3 +168,34 @@ def test_work_goes_to_who_has_less_and_comes_back_when_there_is_little() -> None
     assert surplus(0.9, 0.0, 1, helps=False) == 1
     assert surplus(0.9, 0.0, 8, helps=True) == 0
     assert surplus(0.3, 0.2, 8, helps=True) == 8
+
+
+def test_a_connection_that_is_on_its_way_to_a_process_that_stops_is_served() -> None:
+    async def main() -> None:
+        loop, taken = asyncio.get_running_loop(), asyncio.Queue[bytes]()
+        giver, taker = map(Line, handover.pair())
+        ends = [socket.socketpair() for _ in range(2)]
+        early, late = [(await loop.connect_accepted_socket(asyncio.Protocol, ours))[0] for ours, _ in ends]
+
+        class Served(asyncio.Protocol):
+            def __init__(self, begin: bytes) -> None:
+                self._begin = begin
+
+            def connection_made(self, transport: asyncio.BaseTransport) -> None:
+                transport.close()
+
+            def connection_lost(self, exc: Exception | None) -> None:
+                taken.put_nowait(self._begin)
+
+        taker.listen(lambda message: None, Served)
+        giver.say(b"\0")
+        assert giver.give(early, b"GET")
+        taker.close()
+        assert not giver.give(late, b"PUT") and not late.is_closing()
+        assert await asyncio.wait_for(taken.get(), 10) == b"GET"
+        late.close()
+        giver.close()
+        for _, theirs in ends:
+            theirs.close()
+
+    asyncio.run(main())
