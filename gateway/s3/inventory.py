@@ -16,6 +16,7 @@ from objstore.model.inventory import PERIODS_DAYS, BucketInventory, InventoryRul
 DOCUMENT_BYTES_MAX = 64 * 1024
 ID = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 PREFIX_MAX = 512
+ACCOUNT_MAX = 64
 _ARN = "arn:aws:s3:::"
 FIELDS = (
     "Size",
@@ -63,7 +64,7 @@ def parse(body: bytes, id: str) -> InventoryRule:
         _prefix(prefix),
         _chosen(root, "IncludedObjectVersions", "All", "Current") == "All",
         _fields(root),
-        documents.text(destination, "AccountId") or "",
+        _account(documents.text(destination, "AccountId") or ""),
     )
 
 
@@ -78,6 +79,12 @@ def _bucket(destination: xml.Node) -> str:
         raise S3Error("InvalidArgument", f"The destination is named as {_ARN}BUCKET.")
     check_bucket_name(name)
     return name
+
+
+def _account(text: str) -> str:
+    if len(text.encode()) > ACCOUNT_MAX:
+        raise S3Error("InvalidArgument", f"An AccountId has at most {ACCOUNT_MAX} bytes.")
+    return text
 
 
 def _prefix(text: str) -> str:

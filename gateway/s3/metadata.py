@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from gateway.s3.errors import S3Error
 from gateway.s3.target import Query
-from objstore.model.limits import USER_METADATA_BYTES_MAX
+from objstore.model.limits import KEPT_HEADERS_BYTES_MAX, USER_METADATA_BYTES_MAX
 
 KEPT = ("cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires")
 USER_PREFIX = "x-amz-meta-"
@@ -23,7 +23,8 @@ _CONTROL = re.compile("[\x00-\x08\x0a-\x1f\x7f]")
 
 
 def stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
-    """What PutObject, CreateMultipartUpload and CopyObject keep of a request. S3Error MetadataTooLarge."""
+    """What PutObject, CreateMultipartUpload and CopyObject keep of a request. S3Error MetadataTooLarge,
+    RequestHeaderSectionTooLarge."""
     kept = {name: _text(headers[name]) for name in filter(headers.__contains__, KEPT)}
     kept.setdefault("content-type", DEFAULT_TYPE)
     if "content-encoding" in kept:
@@ -33,6 +34,9 @@ def stored_headers(headers: Mapping[str, str]) -> dict[str, str]:
             del kept["content-encoding"]
         elif len(of_object) < len(codings):
             kept["content-encoding"] = _text(",".join(of_object))
+    if (size := len("".join(kept.values()).encode())) > KEPT_HEADERS_BYTES_MAX:
+        message = f"The headers {', '.join(kept)} have {size} bytes, at most {KEPT_HEADERS_BYTES_MAX} are allowed."
+        raise S3Error("RequestHeaderSectionTooLarge", message, extra={"MaxSizeAllowed": str(KEPT_HEADERS_BYTES_MAX)})
     if USER_PREFIX not in "".join(headers):  # most have none, and one look at all names is cheaper than one at each
         return kept
     user = {name: _text(value) for name, value in headers.items() if name.startswith(USER_PREFIX)}

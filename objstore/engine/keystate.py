@@ -112,14 +112,25 @@ def buried(state: KeyState, migration: bytes) -> KeyState:
 
 
 def amended(state: KeyState, before: ObjectVersion, after: ObjectVersion) -> KeyState:
-    """What is known of a version changes, its bytes do not."""
+    """What is known of a version changes, its bytes do not. TooManyVersions when that is too much; never for its lock
+    or its key of encryption."""
     assert (before.version_id, before.blobs, inline_length(before)) == (
         after.version_id,
         after.blobs,
         inline_length(after),
     )
-    versions = tuple(after if one is before else one for one in state.versions)
-    return msgspec.structs.replace(state, versions=versions)
+    new = msgspec.structs.replace(state, versions=tuple(after if one is before else one for one in state.versions))
+    if len(encode(msgspec.structs.replace(after, lock=before.lock, sealed=before.sealed))) > len(encode(before)):
+        _check_size(body_with(new))
+    return new
+
+
+def _check_size(body: bytes) -> None:
+    if len(body) > limits.KEY_STATE_BYTES_MAX:
+        raise TooManyVersions(
+            "what is known of all versions of the key, and of those that are still to be collected, is too much; "
+            "delete some of them, or wait for the repairer"
+        )
 
 
 def _retiring(
@@ -168,9 +179,14 @@ def written(before: KeyState, after: KeyState, data: bytes = b"", result: bytes 
     """`data`: the inline body of the version that `before` does not have. TooManyVersions when it is too much."""
     kept = _kept_pieces(before, after) if before.versions else ()
     body = body_with(after)
-    if len(body) > limits.KEY_STATE_BYTES_MAX and len(after.versions) > len(before.versions):
-        raise TooManyVersions("what is known of all versions of the key is too much; delete some of them")
+    if len(after.versions) > len(before.versions) or _brings_object(before, after):
+        _check_size(body)
     return Outcome(result, body, listing_of(after), data, kept, stamped=_stamping(after))
+
+
+def _brings_object(before: KeyState, after: KeyState) -> bool:
+    version = current(after)
+    return version is not None and version.version_id not in [one.version_id for one in before.versions]
 
 
 def _kept_pieces(before: KeyState, after: KeyState) -> tuple[tuple[int, int], ...]:

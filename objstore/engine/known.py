@@ -11,14 +11,15 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from objstore.model.ids import BucketId
-from objstore.model.limits import MIB
+from objstore.model.limits import MIB, SCAN_BOUND_BYTES_MAX
 from objstore.model.records import Space
 from objstore.register.scan import after
 from objstore.wire.messages import Page
 
 BYTES_MAX = 32 * MIB  # some 150,000 keys, unless whoever makes it has more to spare
-_ROW_BYTES = 100  # of the objects that hold a name and its listing
-_LAST = b"\xff" * 2049  # above every name
+_ROW_BYTES = 100  # of the objects that hold a name and its listing, or the two ends of a range
+_PARTITION_BYTES = 600  # ... and a partition of which nothing is known
+_LAST = b"\xff" * (SCAN_BOUND_BYTES_MAX + 1)  # above every name
 
 _Key: TypeAlias = tuple[BucketId, Space, int]
 
@@ -55,13 +56,12 @@ class Known:
                 continue
             key = bucket, space, partition
             held = self._partitions.pop(key, None)
+            self._bytes -= held.bytes if held else 0
             if held is None or held.whole != page.whole:
-                self._bytes -= held.bytes if held else 0
                 held = _Partition(page.whole)
             else:
-                self._bytes -= held.bytes
                 held.add(starts[partition], after(page) or end or _LAST, page)
-                self._bytes += held.bytes
+            self._bytes += held.bytes
             self._partitions[key] = held
         while self._bytes > self._bytes_max:
             self._bytes -= self._partitions.pop(next(iter(self._partitions))).bytes
@@ -72,7 +72,7 @@ class _Partition:
 
     def __init__(self, whole: bytes) -> None:
         self.whole = whole
-        self.bytes = 0
+        self.bytes = _PARTITION_BYTES
         self._names: list[bytes] = []
         self._listings: list[bytes] = []
         self._starts: list[bytes] = []
@@ -97,8 +97,10 @@ class _Partition:
         self.bytes += _size(page.names, page.listings) - _size(self._names[rows], self._listings[rows])
         self._names[rows], self._listings[rows] = page.names, page.listings
         ranges = slice(bisect_left(self._untils, start), bisect_right(self._starts, until))  # that it touches
-        self._starts[ranges] = [min([start, *self._starts[ranges]])]
-        self._untils[ranges] = [max([until, *self._untils[ranges]])]
+        starts, untils = self._starts[ranges], self._untils[ranges]
+        joined = [min([start, *starts])], [max([until, *untils])]
+        self.bytes += _size(*joined) - _size(starts, untils)
+        self._starts[ranges], self._untils[ranges] = joined
 
 
 def _size(names: list[bytes], listings: list[bytes]) -> int:

@@ -168,6 +168,7 @@ class Registers:
         expect: int = limits.LIST_PAGE_MAX,
     ) -> BucketScan:
         """A cursor over the visible registers with start <= name < end (b"" = no end), in byte order."""
+        start, end = start[: limits.SCAN_BOUND_BYTES_MAX], end[: limits.SCAN_BOUND_BYTES_MAX]  # the same names between
         return BucketScan(self.read, self._peers, bucket, space, start=start, end=end, expect=expect, known=self._known)
 
     async def scan_all(

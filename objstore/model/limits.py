@@ -9,6 +9,7 @@ GIB = 1024 * MIB
 KEY_BYTES_MAX = 1024  # S3
 BUCKET_NAME_BYTES_MAX = 63  # S3
 USER_METADATA_BYTES_MAX = 2 * KIB  # S3
+KEPT_HEADERS_BYTES_MAX = 8 * KIB  # Content-Type and its like together; S3 takes so much for all headers of a PUT
 PUT_SIZE_MAX = 5 * GIB  # S3: one PutObject or one part
 PARTS_MAX = 10_000  # S3
 PART_SIZE_MIN = 5 * MIB  # S3: every part but the last
@@ -22,13 +23,14 @@ INLINE_KEPT_MAX = 64 * KIB  # ... those of all versions of a key together: each 
 EVENTS_PER_KEY_MAX = 100  # notifications of one key that are still to be told; of more the oldest go, and are counted
 EVENT_KEPT_MS = 7 * 86_400_000  # ... and how long a target that does not answer is tried
 VERSIONS_MAX = 10_000  # of one key: its register holds what is known of all of them, and is written whole
-KEY_STATE_BYTES_MAX = 4 * MIB  # ... and the same in bytes
+KEY_STATE_BYTES_MAX = 3584 * KIB  # ... and the same in bytes; deletes, locks and recent operations need room beside it
 
 NODE_CAPACITY_MIN = 64 * MIB  # the volumes and the index of an empty node need some
 
 FRAME_BYTES_MAX = 32 * MIB  # one RPC message with its payload
 RPC_PAYLOAD_BYTES_MAX = 16 * MIB
 SCAN_RECORDS_MAX = 1024  # records in one page of a register or fragment scan
+SCAN_BOUND_BYTES_MAX = 2 * KIB  # where a scan begins or ends; longer than the name of any register
 REGISTERS_AT_ONCE_MAX = 64  # read or accepted by one message
 SCAN_BYTES_MAX = 4 * MIB  # bytes in one page of a scan that carries values
 
@@ -46,6 +48,6 @@ CONNECT_TIMEOUT_S = 1.0
 
 assert CELL_SIZE + 4 * KIB < RPC_PAYLOAD_BYTES_MAX <= FRAME_BYTES_MAX - MIB
 assert INLINE_SIZE_MAX <= INLINE_KEPT_MAX < CELL_SIZE
-assert KEY_STATE_BYTES_MAX < FRAME_BYTES_MAX // 4
+assert KEY_STATE_BYTES_MAX + 4 * INLINE_KEPT_MAX < SCAN_BYTES_MAX < FRAME_BYTES_MAX // 4  # nodes take no larger value
 assert SEGMENT_SIZE % CELL_SIZE == 0
 assert RPC_TIMEOUT_S < OPERATION_TIMEOUT_S

@@ -140,8 +140,8 @@ class RegScan(Message, frozen=True):
     tag: Count
     bucket: Blob
     space: Annotated[int, Meta(ge=1, le=255)]
-    start: Annotated[bytes, Meta(max_length=2048)]
-    end: Annotated[bytes, Meta(max_length=2048)]  # b"" = no end
+    start: Annotated[bytes, Meta(max_length=limits.SCAN_BOUND_BYTES_MAX)]
+    end: Annotated[bytes, Meta(max_length=limits.SCAN_BOUND_BYTES_MAX)]  # b"" = no end
     limit: Annotated[int, Meta(ge=1, le=limits.SCAN_RECORDS_MAX)]
     with_state: bool = False
 
@@ -162,7 +162,7 @@ class PageAsk(msgspec.Struct, frozen=True, array_like=True):
 
     partition: Partition
     tag: Count
-    start: Annotated[bytes, Meta(max_length=2048)]
+    start: Annotated[bytes, Meta(max_length=limits.SCAN_BOUND_BYTES_MAX)]
     tell: bool
     read: bool = True
     limit: Annotated[int, Meta(ge=0, le=limits.SCAN_RECORDS_MAX)] = 0
@@ -176,7 +176,7 @@ class RegPages(Message, frozen=True):
 
     bucket: Blob
     space: Annotated[int, Meta(ge=1, le=255)]
-    end: Annotated[bytes, Meta(max_length=2048)]  # b"" = no end
+    end: Annotated[bytes, Meta(max_length=limits.SCAN_BOUND_BYTES_MAX)]  # b"" = no end
     limit: Annotated[int, Meta(ge=1, le=limits.SCAN_RECORDS_MAX)]
     asks: Annotated[list[PageAsk], Meta(max_length=1 << limits.PARTITION_BITS_MAX)]
 

@@ -148,6 +148,7 @@ def test_a_configuration_is_shown_as_it_was_made(stand: Stand) -> None:
         ({"destination": {"Format": "ORC"}}, "NotImplemented"),
         ({"destination": {"Encryption": {"SSES3": {}}}}, "NotImplemented"),
         ({"destination": {"Bucket": "reports"}}, "InvalidArgument"),
+        ({"destination": {"AccountId": "1" * 65}}, "InvalidArgument"),
         ({"destination": {"Bucket": "arn:aws:s3:::nowhere"}}, "InvalidS3DestinationBucket"),
         ({"OptionalFields": ["ObjectOwner"]}, "NotImplemented"),
         ({"OptionalFields": ["Colour"]}, "MalformedXML"),

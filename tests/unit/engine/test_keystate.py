@@ -9,6 +9,7 @@ import pytest
 
 from objstore.engine.buckets import ended_in, living, nobody, without_ended
 from objstore.engine.keystate import (
+    amended,
     attempt_of,
     beside,
     body_with,
@@ -34,7 +35,19 @@ from objstore.model import limits
 from objstore.model.errors import ObjectLocked, TooManyVersions
 from objstore.model.ids import BlobId, BucketId, uuid7
 from objstore.model.manifest import BlobRef
-from objstore.model.records import Attempt, BucketState, KeyState, ListEntry, Lock, ObjectVersion, decode, encode
+from objstore.model.records import (
+    Attempt,
+    BucketState,
+    KeyState,
+    ListEntry,
+    Lock,
+    ObjectVersion,
+    OpRecord,
+    Register,
+    decode,
+    encode,
+)
+from objstore.node.register_requests import check_value
 
 
 def ref(number: int, at_ms: int = 1000) -> BlobRef:
@@ -169,6 +182,29 @@ def test_a_key_holds_so_many_versions_and_no_more() -> None:
     with pytest.raises(TooManyVersions):
         placed(KeyState(many), version(null=False), 1)
     assert len(removed(KeyState(many), many[5], 1).versions) == limits.VERSIONS_MAX - 1
+
+
+def test_a_key_is_full_before_nodes_would_refuse_it() -> None:
+    """Their refusal looks like their failure, and would be a 503 after many tries."""
+    replace, headers = msgspec.structs.replace, {"x-amz-meta-a": "m" * 2000}
+    many = [replace(version(id=b"%04d" % i, null=False), headers=headers) for i in range(2100)]
+    fitting = limits.KEY_STATE_BYTES_MAX // len(encode(many[0])) - 1
+    full = KeyState(tuple(many[:fitting]))
+    outcome = written(KeyState(), full)
+    assert outcome.body is not None
+    recent = tuple(OpRecord(bytes(16), 1 << 62, bytes(64)) for _ in range(limits.OPS_KEPT_MAX))
+    check_value(outcome.listing, encode(Register(outcome.body, recent)), bytes(limits.INLINE_KEPT_MAX))
+    over = KeyState(tuple(many[: fitting + 3]))
+    with pytest.raises(TooManyVersions):
+        written(full, over)
+    with pytest.raises(TooManyVersions):
+        amended(over, many[0], replace(many[0], tags={"a": "b"}))
+    assert amended(over, many[0], replace(many[0], lock=Lock("GOVERNANCE", 1 << 40))).versions[0].lock.until_ms
+    assert written(over, removed(over, many[0], 1)).body
+    suspended = KeyState((version(id=b"null"), *full.versions))
+    with pytest.raises(TooManyVersions):
+        written(suspended, placed(suspended, version(*map(ref, range(200)), id=b"larger"), 1))
+    assert written(suspended, placed(suspended, marker(b"gone", null=True), 1)).body
 
 
 def test_a_list_shows_of_a_key_what_its_newest_version_is() -> None:

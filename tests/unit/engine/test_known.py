@@ -65,7 +65,7 @@ def test_nothing_is_kept_of_a_partition_that_changes_or_says_nothing_of_itself()
 def test_what_was_used_last_is_kept_when_there_is_too_much() -> None:
     page = read(b"", b"", 99)
     size = sum(map(len, page.names + page.listings)) + 100 * len(page.names)
-    known = Known(bytes_max=2 * size)
+    known = Known(bytes_max=4 * size)  # two, with their ranges
     for partition in (1, 2):
         for _ in range(2):
             add(known, b"", b"", page, partition)
@@ -76,3 +76,18 @@ def test_what_was_used_last_is_kept_when_there_is_too_much() -> None:
     for _ in range(3):
         add(known, b"", b"", page, 3)  # the same again takes no more room
     assert find(known, b"", partition=1)
+
+
+def test_ranges_in_which_there_is_nothing_take_room_too() -> None:
+    known, nothing = Known(bytes_max=100_000), read(b"x", b"", 4)
+    prefixes = [b"x%01000d" % number for number in range(100)]
+    for prefix in prefixes:
+        add(known, prefix, prefix + b"z", nothing)
+    assert 0 < sum(find(known, prefix, prefix + b"z") is not None for prefix in prefixes) <= 50
+
+
+def test_partitions_of_which_nothing_is_known_take_room_too() -> None:
+    known = Known(bytes_max=100_000)
+    for partition in range(1000):
+        add(known, b"", b"", read(b"", b"", 4), partition)
+    assert len(known._partitions) < 250

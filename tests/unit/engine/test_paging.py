@@ -11,6 +11,7 @@ from objstore.engine import listing
 from objstore.engine.engine import Engine
 from objstore.engine.pages import Range, Starts, agreed_pages
 from objstore.engine.peers import Peers
+from objstore.model.limits import KEY_BYTES_MAX
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.rig import body
@@ -93,3 +94,21 @@ def test_a_partition_with_several_shards_of_the_bucket_is_not_asked_again_and_ag
             assert asked.count(crowded[0]) == 1
 
     run(main, 4)
+
+
+def test_a_prefix_or_a_marker_may_be_longer_than_any_name() -> None:
+    """Nodes refuse such bounds, and a list took that for their failure."""
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6) as sim:
+            engine, longest = sim.engines[0], "b" * KEY_BYTES_MAX
+            await engine.create_bucket("b")
+            for name in ("a", longest, "c"):
+                await engine.put_object("b", name, body(b"x"), 1, {})
+            assert (await engine.list_objects("b", prefix="b" * 3000)).keys == []
+            assert (await engine.list_objects("b", after="b" * 3000)).keys == ["c"]
+            assert (await engine.list_objects("b", after="b" * 1023 + "a" * 2000)).keys == [longest, "c"]
+            assert [one.key for one in (await engine.list_versions("b", after_key="b" * 3000)).entries] == ["c"]
+            assert not (await engine.list_uploads("b", prefix="b" * 3000)).uploads
+
+    run(main, 1)

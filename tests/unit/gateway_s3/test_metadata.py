@@ -80,3 +80,12 @@ def test_an_override_cannot_split_the_response(value: str) -> None:
     with pytest.raises(S3Error) as caught:
         shown_headers({}, {}, Query.parse("response-content-type=" + value))
     assert caught.value.code == "InvalidArgument"
+
+
+def test_headers_that_are_kept_are_bounded_together() -> None:
+    """They lie in the header of each fragment, and in the register of the key."""
+    fitting = {"content-type": "a" * 4096, "cache-control": "é" * 2048}
+    assert stored_headers(fitting) == fitting
+    with pytest.raises(S3Error) as refused:
+        stored_headers({**fitting, "expires": "0"})
+    assert refused.value.code == "RequestHeaderSectionTooLarge"
