@@ -62,16 +62,17 @@ class Metered:
         ledger = await self._quotas.ledger(key.bucket)
         if ledger is None:
             return await self._registers.change(key, change, op=op, born=born, above=above)
-        more, own = NOTHING, self._quotas.own_room()
+        more = NOTHING
 
         def watched(body: bytes) -> Outcome:
             nonlocal more
             outcome = change(body)
             more = added(key.space, body, outcome.body) if outcome.body is not None else NOTHING
-            self._quotas.admit(ledger, own, more)
+            admit(more)
             return outcome
 
-        result = await self._registers.change(key, watched, op=op, born=born, above=above)
+        with self._quotas.deciding(ledger) as admit:
+            result = await self._registers.change(key, watched, op=op, born=born, above=above)
         self._quotas.spend(ledger, more)
         return result
 

@@ -1,14 +1,15 @@
 """Keeps buckets within their quotas, as far as one process can know.
 
 What a bucket holds is measured by the leading repairer and read every few seconds; to that comes what this process has
-changed since, exactly, and what it has let begin and not ended. A write takes its *room* before it takes in a byte, so
+changed since, and what it has let begin and not ended. A write takes its *room* before it takes in a byte, so
 that a body which will not fit is not sent in vain, and is judged again inside the register's change, where it is known
 what it replaces (objstore/engine/metering.py). Two writes of one process never have the same room.
 
 How far a bucket can go beyond: by what other gateway processes wrote since the measurement that this one knows. That is
 as old as the survey of the repairer (a few seconds; see its age) and the 2 s for which it is remembered here; while no
 repairer or coordinator answers it grows older, writes go on, and only what this process writes is counted. Clocks of
-gateway and repairer that differ make that much more, or less, of its own writes count.
+gateway and repairer that differ make that much more, or less, of its own writes count. And a measurement is not one
+moment: what was changed a second before it, or while it was taken, may count twice until the next, a delete too.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from objstore.model.records import BucketState
 from objstore.ports import Clock
 
 LEDGERS_MAX = 4096  # buckets with a quota that are kept in mind; beyond that, those that nobody writes to go
+IDLE_MS = 60_000  # ... for so long: their writes have been measured by then
 
 NO_QUOTA = BucketQuota()
 
@@ -63,8 +65,8 @@ class Ledger:
         """Measured, and what was changed since."""
         return self.measured.use.as_need().plus(self.spending.since(self.measured.as_of_ms))
 
-    def is_idle(self) -> bool:
-        return self.held == NOTHING and self.used() == self.measured.use.as_need()
+    def is_idle(self, now_ms: int) -> bool:
+        return self.held == NOTHING and self.spending.last_ms <= max(self.measured.as_of_ms, now_ms - IDLE_MS)
 
 
 class Quotas:
@@ -84,7 +86,8 @@ class Quotas:
         ledger = self._ledgers.get(bucket.id)
         if ledger is None:
             if len(self._ledgers) >= LEDGERS_MAX:
-                self._ledgers = {id: one for id, one in self._ledgers.items() if not one.is_idle()}
+                now_ms = self._clock.wall_ms()
+                self._ledgers = {id: one for id, one in self._ledgers.items() if not one.is_idle(now_ms)}
             ledger = self._ledgers[bucket.id] = Ledger(name, quota)
         ledger.quota = quota
         return ledger
@@ -115,7 +118,7 @@ class Quotas:
             need = await exactly()
         if is_beyond(ledger.quota, ledger.used().plus(ledger.held), need):
             raise self._exceeded(ledger, ledger.held, need)
-        return Need(max(0, need.bytes), max(0, need.objects))
+        return _gain(need)
 
     @contextmanager
     def holding(self, ledger: Ledger, room: Need) -> Iterator[None]:
@@ -129,15 +132,24 @@ class Quotas:
             _own.reset(mark)
             _give_back(ledger, hold)
 
-    def own_room(self) -> Hold | None:
-        """Of the write for which this task works: a change is decided elsewhere, where the answer of a node arrives."""
-        return _own.get()
+    @contextmanager
+    def deciding(self, ledger: Ledger) -> Iterator[Callable[[Need], None]]:
+        """For one change by this task: what admits that it adds so much, or raises QuotaExceeded. That is called where
+        the answer of a node arrives, and may be called again. What the room of the write lacks is held from then on."""
+        own, beyond = _own.get() or Hold(NOTHING), Hold(NOTHING)
 
-    def admit(self, ledger: Ledger, own: Hold | None, more: Need) -> None:
-        """QuotaExceeded unless the write with that room may add so much. Has no effect, so it may be asked again."""
-        others = ledger.held.minus(own.need) if own is not None else ledger.held
-        if is_beyond(ledger.quota, ledger.used().plus(others), more):
-            raise self._exceeded(ledger, others, more)
+        def admit(more: Need) -> None:
+            others = ledger.held.minus(own.need).minus(beyond.need)
+            if is_beyond(ledger.quota, ledger.used().plus(others), more):
+                raise self._exceeded(ledger, others, more)
+            _give_back(ledger, beyond)
+            beyond.need = _gain(more.minus(own.need))
+            ledger.held = ledger.held.plus(beyond.need)
+
+        try:
+            yield admit
+        finally:
+            _give_back(ledger, beyond)
 
     def spend(self, ledger: Ledger, more: Need) -> None:
         """It was added, or taken away, in place of what was held for it."""
@@ -158,6 +170,10 @@ class Quotas:
             f"bucket {ledger.name!r} uses {what}{under_way} (counted {age}; what this gateway wrote since is added). "
             f"Delete objects, or raise the quota: objstore bucket quota {ledger.name}"
         )
+
+
+def _gain(need: Need) -> Need:
+    return Need(max(0, need.bytes), max(0, need.objects))
 
 
 def _give_back(ledger: Ledger, hold: Hold) -> None:

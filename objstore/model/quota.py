@@ -54,6 +54,11 @@ class Spending:
     def __init__(self) -> None:
         self._slots: deque[tuple[int, Need]] = deque()  # (the last moment that it counts for, sum), ascending
 
+    @property
+    def last_ms(self) -> int:
+        """Up to when anything counts; 0: nothing does."""
+        return self._slots[-1][0] if self._slots else 0
+
     def add(self, now_ms: int, need: Need) -> None:
         if self._slots and now_ms < self._slots[-1][0]:
             self._slots[-1] = (self._slots[-1][0], self._slots[-1][1].plus(need))

@@ -13,6 +13,7 @@ import pytest
 
 from objstore.cluster.usage import Measured
 from objstore.engine.metering import added
+from objstore.engine.quotas import IDLE_MS, Ledger
 from objstore.model import bucketconfig, limits
 from objstore.model.errors import QuotaExceeded
 from objstore.model.ids import BucketId
@@ -217,6 +218,35 @@ def test_an_upload_is_not_completed_beyond_the_number_of_objects() -> None:
         await stand.engine.complete_upload("b", "c", upload, [(1, part)])
 
     run(BucketQuota(objects=1), main)
+
+
+def test_uploads_that_are_completed_at_the_same_time_do_not_share_their_room() -> None:
+    async def main(stand: Stand) -> None:
+        engine, change, uploads = stand.engine, stand.engine.registers.change, []
+        for key in "acdefg":
+            upload = await engine.create_upload("b", key, {})
+            uploads.append((key, upload, [(1, await stand.part(key, upload, 1, 5))]))
+
+        async def twice_and_slowly(key: RegisterKey, decide: Change, **options: Any) -> bytes:
+            result = await change(key, lambda body: decide(body) and decide(body), **options)
+            await asyncio.sleep(0.01)
+            return result
+
+        engine.registers.change = twice_and_slowly  # type: ignore[method-assign]
+        await asyncio.gather(*(engine.complete_upload("b", *one) for one in uploads), return_exceptions=True)
+        first, _ = (await engine.list_objects("b")).keys
+        await engine.delete_object("b", first)
+        await stand.put("h", 1)  # nothing is held any more
+
+    run(BucketQuota(objects=2), main)
+
+
+def test_buckets_that_nobody_writes_to_are_forgotten_though_their_last_write_was_never_measured_here() -> None:
+    ledger = Ledger("b", BucketQuota(bytes=100))
+    ledger.spending.add(5000, Need(1, 1))
+    assert not ledger.is_idle(6000) and ledger.is_idle(6000 + IDLE_MS)
+    ledger.held = Need(1)
+    assert not ledger.is_idle(6000 + IDLE_MS)
 
 
 def test_what_others_wrote_counts_once_it_is_measured_and_what_was_measured_is_not_added_again() -> None:
