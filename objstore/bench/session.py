@@ -53,9 +53,16 @@ class Session:
     """`async with`: makes the bucket, and removes it with all that is in it."""
 
     def __init__(
-        self, endpoint: Endpoint, workers: Workers, processes: int, pids: Callable[[], Sequence[int]] | None = None
+        self,
+        endpoint: Endpoint,
+        workers: Workers,
+        processes: int,
+        pids: Callable[[], Sequence[int]] | None = None,
+        *,
+        removes: bool = True,
     ) -> None:
-        """`pids`: of the server's processes, asked anew again and again."""
+        """`pids`: of the server's processes, asked anew again and again. Not `removes`: the whole server will go."""
+        self._removes = removes
         self.endpoint = endpoint
         self.bucket = PREFIX + secrets.token_hex(6)
         self.is_over = False  # nothing more is to be measured
@@ -74,7 +81,8 @@ class Session:
 
     async def __aexit__(self, *_: object) -> None:
         try:
-            await asyncio.shield(self._remove())
+            if self._removes:
+                await asyncio.shield(self._remove())
         finally:
             self._hang_up()
 
@@ -132,7 +140,7 @@ class Session:
             raise Unavailable(f"{self.endpoint.name} does not take the objects to read: {errors}")
 
     async def _run(self, phase: Phase, told: Callable[[int, Tick], None]) -> list[Done]:
-        count = min(self._processes, phase.connections)
+        count = min(self._processes, phase.connections, phase.objects or phase.connections)  # a share of 0 is no bound
         written = self._written.get(phase.size, [])
         jobs = [
             Job(
@@ -144,7 +152,7 @@ class Session:
         ]  # fmt: skip
         done = await self._workers.do(jobs, told)
         if phase.operation == "put":
-            self._written[phase.size] = [one.written for one in done]
+            self._written[phase.size] = [one.written for one in done] + written[count:]
         return done
 
     # --- the bucket ---

@@ -81,6 +81,19 @@ def test_every_operation_is_measured_and_nothing_is_left(engine: MemoryEngine, u
     assert buckets(url) == [] and engine.stored == {}
 
 
+def test_fewer_objects_than_processes_are_written_and_no_more(engine: MemoryEngine, url: str) -> None:
+    async def run() -> list[int]:
+        counts = []
+        async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
+            for wanted in (1, 4, 5, 5):
+                async with asyncio.timeout(20):
+                    await session.fill(Phase("get", 10, 4, 0.1, 0.0, prepared=wanted), lambda *_: None)
+                counts.append(len((await engine.list_objects(session.bucket)).keys))
+        return counts
+
+    assert asyncio.run(run()) == [1, 4, 5, 5]
+
+
 def test_wrong_bytes_are_seen(engine: MemoryEngine, url: str) -> None:
     async def run() -> Measured:
         phase = msgspec.structs.replace(PHASE, size=200_000)
