@@ -4,10 +4,11 @@ Blobs never change, and the register of an object says at each read which blobs 
 of date. It was verified when it came (INV-10). What is large is kept so that it leaves without a copy (`frozen`).
 
 New memory can cost several times as much as reading its bytes from nodes. So they are kept when they are read a second
-time within `KEEP_S`, and only if all that was read lately would fit. Where it would not, most reads stay misses
+time, and only if all that was read lately would fit. Where it would not, most reads stay misses
 whatever is kept: then a batch is kept after more reads, the larger it is, and each blob after a number of its own,
 which lets in first what is read most and spreads the cost. Only what nobody has read for `KEEP_S` gives way, so some of
-it stays and is found while the rest passes by. A gateway that rests holds nothing.
+it stays and is found while the rest passes by. While there is room it stays for `REST_S`, as readers that pause would
+pay for that memory again; after that a gateway that rests holds nothing.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from objstore.model.ids import BlobId
 from objstore.ports import Buffer
 
 KEEP_S = 10.0
+REST_S = 60.0
 CROWDED_BYTES = 256 << 10  # for each so many that a batch has, it may take one more read
 _ENTRY_BYTES = 512  # of the objects that name and hold them
 _BUFFER_BYTES = 256  # ... besides each buffer
@@ -77,9 +79,9 @@ class BlobCache:
             held.size += size
             self.bytes += size
 
-    def let_go(self, now: float) -> None:
-        """Of what nobody has read for `KEEP_S`."""
-        while self._held and now - next(iter(self._held.values())).read_at >= KEEP_S:
+    def let_go(self, now: float, unread_s: float = KEEP_S) -> None:
+        """Of what nobody has read for so long."""
+        while self._held and now - next(iter(self._held.values())).read_at >= unread_s:
             _, held = self._held.popitem(last=False)
             self._wanted -= held.length
             self.bytes -= held.size

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import SegmentShape, pad
 from objstore.codec.windows import open_window, window_length
-from objstore.engine.cache import KEEP_S, BlobCache, cut
+from objstore.engine.cache import KEEP_S, REST_S, BlobCache, cut
 from objstore.engine.peers import Peers
 from objstore.engine.tasks import Bell
 from objstore.model import limits
@@ -138,7 +138,7 @@ class BlobReader:
 
     def _empty(self) -> None:
         loop = asyncio.get_running_loop()
-        self._cache.let_go(loop.time())
+        self._cache.let_go(loop.time(), REST_S)
         self._emptying = loop.call_later(KEEP_S, self._empty) if self._cache.bytes else None
 
     def report_corrupt(self, node: NodeId, fragment: FragmentId) -> None:

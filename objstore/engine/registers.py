@@ -315,8 +315,8 @@ class Registers:
 
     def _keep(self, machine: Machine, done: Done) -> None:
         if machine.marks and self._vouching is not None:
-            target = machine.target
-            self._vouching.keep(target.key, target.tag, done.value, machine.marks, self._best(target))
+            target, is_written = machine.target, not isinstance(machine, ReadRound)
+            self._vouching.keep(target.key, target.tag, done.value, machine.marks, self._best(target), is_written)
 
     def _keep_also(self, machine: Machine, node: NodeId, mark: int) -> None:
         """Who accepts after the round has returned may be one that other copies rest on."""

@@ -58,9 +58,17 @@ class Vouching:
         self._late: set[NodeId] = set()  # have not answered a round that is over
         self._is_busy = False  # a round is under way, or will be at the end of this turn of the loop
 
-    def keep(self, key: bytes, tag: int, value: Value, marks: dict[NodeId, int], best: tuple[NodeId, ...] = ()) -> None:
+    def keep(
+        self,
+        key: bytes,
+        tag: int,
+        value: Value,
+        marks: dict[NodeId, int],
+        best: tuple[NodeId, ...] = (),
+        is_written: bool = False,
+    ) -> None:
         """See `Copies.keep`."""
-        self._copies.keep(key, tag, value, marks, best)
+        self._copies.keep(key, tag, value, marks, best, is_written)
         self._listen(marks)
 
     def add(self, key: bytes, marks: dict[NodeId, int], node: NodeId, mark: int, best: tuple[NodeId, ...]) -> None:

@@ -41,6 +41,7 @@ class Copy(msgspec.Struct, frozen=True, gc=False):
     nodes: tuple[NodeId, ...]  # a majority
     marks: Mapping[NodeId, int]  # theirs; of more until it rests on the best
     weight: int
+    is_written: bool  # by this process; else it was read
 
     @property
     def value(self) -> Value:
@@ -72,7 +73,15 @@ class Copies:
                 left[node] = mark
         return left
 
-    def keep(self, key: bytes, tag: int, value: Value, marks: dict[NodeId, int], best: tuple[NodeId, ...] = ()) -> None:
+    def keep(
+        self,
+        key: bytes,
+        tag: int,
+        value: Value,
+        marks: dict[NodeId, int],
+        best: tuple[NodeId, ...] = (),
+        is_written: bool = False,
+    ) -> None:
         """`value` was reported, or accepted, by all in `marks`, who are a majority; 0: by one who did not say when.
         `best`: a majority that would rather be asked for changes, as soon as all of them have the value."""
         if key in self._copies:
@@ -84,12 +93,18 @@ class Copies:
             if not self._follows(node, mark):
                 return
         weight = len(key) + len(value.listing) + len(value.state) + len(value.data) + _OBJECTS_BYTES
-        if self._bytes + weight > self._bytes_max and not self._turnover.admits():
+        if self._bytes + weight > self._bytes_max and not self._admits(is_written):
             return
-        self._copies[key] = Copy(tag, *value, tuple(marks), marks, weight)
+        self._copies[key] = Copy(tag, *value, tuple(marks), marks, weight, is_written)
         self._bytes += weight
         while self._bytes > self._bytes_max:
             self.drop(next(iter(self._copies)))
+
+    def _admits(self, is_written: bool) -> bool:
+        """In place of the oldest. What was written is only a guess at what will be read, and gives way to that."""
+        if not is_written and self._copies and next(iter(self._copies.values())).is_written:
+            return True
+        return self._turnover.admits()
 
     def add(self, key: bytes, marks: dict[NodeId, int], node: NodeId, mark: int, best: tuple[NodeId, ...]) -> None:
         """One more has accepted what `keep` got with these very `marks`, or is about to get."""

@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from objstore.engine.cache import KEEP_S
+from objstore.engine.cache import KEEP_S, REST_S
 from objstore.engine.types import WriteCondition
 from objstore.model import limits
 from objstore.model.errors import (
@@ -76,6 +76,9 @@ def test_what_was_read_lately_needs_no_nodes_until_it_rests() -> None:
                 assert await get(two, "b", "k") == data[::-1]
             assert two.sources["nodes"] == 4 * len(data)
             await asyncio.sleep(2 * KEEP_S)
+            assert await get(two, "b", "k") == data[::-1]
+            assert two.sources["nodes"] == 4 * len(data)
+            await asyncio.sleep(REST_S + KEEP_S + 1)
             assert await get(two, "b", "k") == data[::-1]
             assert two.sources["nodes"] == 5 * len(data)
             assert one.sources["cache"] == 0

@@ -47,7 +47,7 @@ class Rig:
                 await anext(
                     await stack.enter_async_context(contextlib.aclosing(self.reader.read(self.blobs, 1, SIZE - 1)))
                 )
-            await asyncio.sleep(reading.KEEP_S * 2 + 1)  # the cache is empty again
+            await asyncio.sleep(reading.REST_S + reading.KEEP_S + 1)  # the cache is empty again
             yield
 
 
@@ -76,7 +76,7 @@ def with_rig(monkeypatch: pytest.MonkeyPatch) -> Callable[[Case], None]:
 
             monkeypatch.setattr(SegmentSource, "read", watched)
             await rig.read(0, BATCH)  # it learns how fast nodes are
-            await asyncio.sleep(reading.KEEP_S * 2 + 1)
+            await asyncio.sleep(reading.REST_S + reading.KEEP_S + 1)
             await case(rig)
             await rig.reader.close()
 
@@ -102,7 +102,9 @@ def test_what_is_kept_is_not_fetched_and_parts_of_batches_are_not_kept(with_rig:
     with_rig(case)
 
 
-def test_any_range_is_right_whatever_is_kept(with_rig: Callable[[Case], None]) -> None:
+def test_any_range_is_right_whatever_is_kept(with_rig: Callable[[Case], None], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reading, "REST_S", reading.KEEP_S)  # so that much is let go of between the reads
+
     async def case(rig: Rig) -> None:
         for _ in range(200):
             offset = rig.sim.random.choice([rig.sim.random.randrange(SIZE), rig.sim.random.randrange(0, SIZE, BATCH)])

@@ -168,6 +168,16 @@ def test_who_reads_more_than_there_is_room_for_finds_some_of_it() -> None:
     assert found > 0.35 * 20 * 200
 
 
+def test_what_is_read_gets_in_at_once_in_place_of_what_was_written() -> None:
+    copies, a, value = Copies(bytes_max=200_000), Changed(1), VALUE._replace(data=bytes(1000))
+    for number in range(1000):
+        copies.keep(b"w%03d" % number, TAG, value, {A: a.mark}, is_written=True)
+    read = [b"r%03d" % number for number in range(100)]
+    for key in read:
+        copies.keep(key, TAG, value, {A: a.mark})
+    assert all(copies.find(key, TAG) for key in read)
+
+
 def test_at_every_moment_copies_are_what_the_acceptors_hold() -> None:
     """Three acceptors of one register that change it at any time, answers that wait as long as they like."""
     for seed in range(300):
