@@ -4,7 +4,7 @@
     cell     large objects in cells of other sizes, beside those of the default
 
 For each choice a cluster of processes is started on this machine whose limits are set anew; both run at the same time
-and are measured in turn, A B A B. A figure is the CPU that all processes of one cluster use, and the median of the
+and are measured in turn. A figure is the CPU that all processes of one cluster use, and the median of the
 rounds; a ratio below 1 means that it is cheaper than what stands beside it. The group-commit window is a flag of
 bench/commit.py, the codec is decided by bench/codec.py.
 """
@@ -17,19 +17,16 @@ import os
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import ExitStack
 from pathlib import Path
-from statistics import median
-from urllib.parse import urlsplit
 
 from bench.figures import Figure, show
-from objstore.bench.model import Endpoint, Measured, Phase
-from objstore.bench.processes import Workers
+from bench.servers import WITHOUT_CACHE, Server, cpu_us, in_turn, objstore, sessions
+from objstore.bench.model import Measured, Phase
 from objstore.bench.report import size_text
-from objstore.bench.session import Session
 from objstore.config.kinds import parse_size
+from objstore.local.launch import Options
 from objstore.model import limits
-from objstore.testing.cluster import LocalCluster
 
 WARMUP_S = 0.5
 PREPARED = 256  # objects that reads find at least, or as many as make
@@ -40,43 +37,26 @@ _SETS = "import objstore.model.limits as limits\n"  # before anything else has r
 Choices = Mapping[str, Mapping[str, int]]  # by name: what is set
 
 
-def started(stack: ExitStack, sets: Mapping[str, int], nodes: int, code: str) -> LocalCluster:
-    """A cluster whose processes have these limits."""
+def started(stack: ExitStack, name: str, sets: Mapping[str, int], nodes: int, code: str) -> Server:
+    """A cluster whose processes have these limits. Each GET asks its nodes."""
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="objstore-bench-")))
-    (folder / "sitecustomize.py").write_text(_SETS + "".join(f"limits.{name} = {at}\n" for name, at in sets.items()))
-    path = os.pathsep.join((str(folder), str(Path(__file__).resolve().parents[1])))
-    return stack.enter_context(LocalCluster(nodes=nodes, ec=code, environment={"PYTHONPATH": path}))
+    (folder / "sitecustomize.py").write_text(_SETS + "".join(f"limits.{limit} = {at}\n" for limit, at in sets.items()))
+    environment = {
+        **WITHOUT_CACHE,
+        "PYTHONPATH": os.pathsep.join((str(folder), str(Path(__file__).resolve().parents[1]))),
+    }
+    return stack.enter_context(objstore(name, Options(nodes=nodes, code=code, port=0, environment=environment)))
 
 
-def pids(cluster: LocalCluster) -> list[int]:
-    names = [*cluster.node_names, "g1", "r1", "c1"]
-    return [pid for name in names if (pid := cluster.member(name).pid)]
-
-
-async def in_turn(
-    clusters: Mapping[str, LocalCluster], phases: Sequence[Phase], rounds: int
+async def rounds_of(
+    servers: Sequence[Server], phases: Sequence[Phase], rounds: int
 ) -> dict[tuple[str, str, int], list[Measured]]:
     """By choice, operation and size."""
-    found: dict[tuple[str, str, int], list[Measured]] = {}
-    async with Workers(1) as workers, AsyncExitStack() as stack:
-        sessions = {}
-        for name, cluster in clusters.items():
-            where, env = urlsplit(cluster.endpoint), cluster.env
-            endpoint = Endpoint(
-                name, where.hostname or "", where.port or 0, env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"],
-                env["AWS_DEFAULT_REGION"],
-            )  # fmt: skip
-            own = pids(cluster)
-            sessions[name] = await stack.enter_async_context(Session(endpoint, workers, 1, lambda own=own: own))  # type: ignore[misc]
+    found = {}
+    async with sessions(servers) as opened:
         for phase in phases:
-            for _ in range(rounds):
-                for name, session in sessions.items():
-                    one = await session.measure(phase, lambda *_: None)
-                    if one.errors or not one.ops:
-                        raise SystemExit(
-                            f"{name}, {phase.operation} {size_text(phase.size)}: {one.errors or 'nothing'}"
-                        )
-                    found.setdefault((name, phase.operation, phase.size), []).append(one)
+            for session, one in zip(opened, await in_turn([(one, phase) for one in opened], rounds), strict=True):
+                found[session.endpoint.name, phase.operation, phase.size] = one
     return found
 
 
@@ -91,25 +71,21 @@ def measure(arguments: argparse.Namespace, choices: Choices, sizes: Sequence[int
         for size in sizes for operation in OPERATIONS
     ]  # fmt: skip
     with ExitStack() as stack:
-        clusters = {name: started(stack, sets, arguments.nodes, arguments.ec) for name, sets in choices.items()}
-        found = asyncio.run(in_turn(clusters, phases, arguments.rounds))
+        servers = [started(stack, name, sets, arguments.nodes, arguments.ec) for name, sets in choices.items()]
+        found = asyncio.run(rounds_of(servers, phases, arguments.rounds))
     *others, usual = choices
     figures = []
     for size in sizes:
         for name in others:
             for operation in OPERATIONS:
-                cost, of = (_cpu_us(found[choice, operation, size]) for choice in (name, usual))
+                cost, of = (cpu_us(found[choice, operation, size]) for choice in (name, usual))
                 what = f"{operation} {size_text(size)}, {name}"
                 figures.append(Figure(what, cost, "µs CPU", usual, of))
             both, of_both = (
-                sum(_cpu_us(found[choice, operation, size]) for operation in OPERATIONS) for choice in (name, usual)
+                sum(cpu_us(found[choice, operation, size]) for operation in OPERATIONS) for choice in (name, usual)
             )
             figures.append(Figure("  both", both, "µs CPU", usual, of_both))
     return figures
-
-
-def _cpu_us(rounds: Sequence[Measured]) -> float:
-    return median((one.server_cpu_s or 0.0) / one.ops for one in rounds) * 1e6
 
 
 def inline_choices() -> Choices:

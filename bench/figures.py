@@ -47,12 +47,12 @@ def lines(title: str, figures: Sequence[Figure], *, as_json: bool) -> list[str]:
         return [json.dumps({"title": title, "figures": rows}, indent=1)]
     rows_ = [("", "figure", "unit", "limit", "", "ratio")]
     for one in figures:
-        ratio = "" if one.ratio is None else _number(one.ratio)
-        rows_.append((one.what, _number(one.value), one.unit, one.limit, _number(one.of) if one.of else "", ratio))
+        ratio = "" if one.ratio is None else number(one.ratio)
+        rows_.append((one.what, number(one.value), one.unit, one.limit, number(one.of) if one.of else "", ratio))
     return [title, "", *aligned(rows_)]
 
 
-def _number(value: float) -> str:
+def number(value: float) -> str:
     if value >= 100:
         return f"{value:,.0f}"
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}" if value >= 0.1 else f"{value:.2g}"

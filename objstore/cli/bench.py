@@ -127,7 +127,7 @@ async def _run(arguments: argparse.Namespace) -> int:
         with _interruptible(session), contextlib.suppress(Ended):
             async with session:
                 for phase in phases:
-                    measured.append(await _measure(session, phase, line.show, place.cluster, kills))
+                    measured.append(await measure_harmed(session, phase, line.show, place.cluster, kills))
                     line.end()
     result = _result(place, measured, limits, partial=session.is_over)
     if arguments.output is not None:
@@ -138,7 +138,7 @@ async def _run(arguments: argparse.Namespace) -> int:
     return _verdict(measured)
 
 
-async def _measure(
+async def measure_harmed(
     session: Session, phase: Phase, show: Progress, cluster: OwnCluster | None, kills: Sequence[Kill]
 ) -> Measured:
     """With what happens to the cluster meanwhile, which is whole again afterwards."""

@@ -9,6 +9,8 @@ import shlex
 
 import pytest
 
+from bench import rivals, targets
+from bench.figures import number
 from tests.meta.source import ROOT
 
 BENCH = ROOT / "bench"
@@ -18,7 +20,7 @@ TYPED = [
     for block in re.findall(r"^```sh\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
     for line in block.splitlines()
 ] + [shlex.split(words) for words in re.findall(r"`(python -m bench\.[^`]+)`", README)]
-NOT_BENCHES = {"__init__", "figures"}
+NOT_BENCHES = {"__init__", "figures", "servers"}
 
 
 def benches() -> set[str]:
@@ -30,6 +32,12 @@ def test_every_bench_is_described_and_has_a_command() -> None:
     assert sorted(described) == sorted(benches())
     shown = {words[2].removeprefix("bench.") for words in TYPED if words[0] == "python"}
     assert shown == benches()
+
+
+def test_the_figures_are_those_of_the_targets_and_rows_that_there_are() -> None:
+    for what, unit, bound, value in targets.TARGETS.values():
+        assert re.search(rf"^{re.escape(what)} +\S+ +{unit} +{bound} +{number(value)} ", README, re.MULTILINE), what
+    assert re.findall(r"^(\w+ \d.*? at once) ", README, re.MULTILINE) == [row.name for row in rivals.ROWS]
 
 
 @pytest.mark.parametrize("words", TYPED, ids=shlex.join)

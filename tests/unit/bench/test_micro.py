@@ -29,6 +29,9 @@ def test_every_bench_has_its_parameters_here() -> None:
         "idle",
         "choices",
         "profile",
+        "servers",
+        "rivals",
+        "targets",
     }  # no benches, and those that start clusters
     assert {path.stem for path in root.glob("*.py")} - others == set(BENCHES)
 

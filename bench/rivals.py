@@ -1,0 +1,103 @@
+"""objstore beside other S3 servers: all are started on this machine, and each row is measured on one after the other.
+
+A cell is the median of the rounds: operations a second, and in brackets the milliseconds of CPU of all processes for
+each. The last column is the first server over the best rival of that row, in both. `uncached` is no rival but objstore
+with `gateway.cache = "off"`. Each row has a bucket of its own, and reads find the same objects on all servers. How
+these are set up: bench/servers.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from typing import NamedTuple
+
+import msgspec
+
+from bench.figures import number, parser
+from bench.servers import SERVERS, Server, cpu_us, in_turn, per_s, sessions
+from objstore.bench import limits
+from objstore.bench.model import Measured, Phase
+from objstore.bench.report import aligned, size_text
+from objstore.model.limits import KIB, MIB
+
+WARMUP_S = 1.0
+OURS = ("objstore", "uncached")
+
+
+class Row(NamedTuple):
+    operation: str
+    size: int
+    connections: int
+    objects: int = 0  # that it finds
+
+    @property
+    def name(self) -> str:
+        of = f" of {self.objects:,}" if self.objects else ""
+        return f"{self.operation} {size_text(self.size)}{of}, {self.connections} at once"
+
+
+ROWS = (
+    Row("put", 4 * KIB, 16),
+    Row("put", 4 * KIB, 64),
+    Row("get", 4 * KIB, 16, 2000),
+    Row("head", 4 * KIB, 16, 2000),
+    Row("list", KIB, 16, 5000),
+    Row("put", MIB, 16),
+    Row("get", MIB, 16, 256),
+    Row("put", 64 * MIB, 4),
+    Row("get", 64 * MIB, 4, 8),
+    Row("delete", 4 * KIB, 16, 1000),
+)
+
+Rounds = Mapping[str, Sequence[Measured]]  # by server
+
+
+async def measure(servers: Sequence[Server], row: Row, seconds: float, rounds: int) -> Rounds:
+    phase = Phase(row.operation, row.size, row.connections, seconds, min(WARMUP_S, seconds), prepared=row.objects)
+    async with sessions(servers) as opened:
+        found = await in_turn([(session, phase) for session in opened], rounds)
+    return {server.endpoint.name: one for server, one in zip(servers, found, strict=True)}
+
+
+def table(found: Mapping[str, Rounds]) -> list[str]:
+    """`found`: by the name of a row."""
+    names = list(next(iter(found.values())))
+    rivals = [name for name in names[1:] if name not in OURS]
+    lines = [["op/s (ms CPU)", *names, "over the best rival" if rivals else ""]]
+    for row, rounds in found.items():
+        rate = {name: per_s(rounds[name]) for name in names}
+        cpu_ms = {name: cpu_us(rounds[name]) / 1000 for name in names}
+        ratios = ""
+        if rivals and (least_ms := min(cpu_ms[name] for name in rivals)):
+            ratios = f"{rate[names[0]] / max(rate[name] for name in rivals):.2f} ({cpu_ms[names[0]] / least_ms:.2f})"
+        lines.append([row, *(f"{number(rate[name])} ({number(cpu_ms[name])})" for name in names), ratios])
+    return aligned(lines)
+
+
+def main(words: Sequence[str] | None = None) -> int:
+    found = parser(__doc__, seconds=3.0)
+    found.add_argument("--rounds", type=int, default=3, help="of each (default: 3)")
+    found.add_argument("--servers", default=",".join(SERVERS), metavar="LIST", help="(default: %(default)s)")
+    found.add_argument("--only", default="", metavar="TEXT", help="rows that have this in their name, such as 64MiB")
+    arguments = found.parse_args(words)
+    names, rows = arguments.servers.split(","), [row for row in ROWS if arguments.only in row.name]
+    if not SERVERS.keys() >= set(names):
+        found.error(f"--servers: there are {', '.join(SERVERS)}")
+    if not rows:
+        found.error(f"--only: there are {'; '.join(row.name for row in ROWS)}")
+    machine = limits.of_machine()
+    with ExitStack() as stack:
+        servers = [stack.enter_context(SERVERS[name]()) for name in names]
+        measured = {row.name: asyncio.run(measure(servers, row, arguments.seconds, arguments.rounds)) for row in rows}
+    if arguments.json:
+        print(msgspec.json.encode({"rows": measured, "limits": machine}).decode())
+    else:
+        print(*table(measured), "", "  ".join(f"{name} {value:,.0f}" for name, value in machine.items()), sep="\n")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

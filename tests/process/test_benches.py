@@ -1,0 +1,42 @@
+"""The benches that start clusters run to their end and leave nothing behind. How fast that is, no test knows."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench import rivals, targets
+
+SHORT = ["--seconds", "1", "--rounds", "1"]
+
+
+@pytest.fixture(autouse=True)
+def _nothing_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    yield
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.long
+def test_targets_are_measured_while_nodes_are_killed(capsys: pytest.CaptureFixture[str]) -> None:
+    assert targets.main([*SHORT, "--parts", "degraded", "--json"]) == 0
+    found = {one["what"]: one for one in json.loads(capsys.readouterr().out)["figures"]}
+    for name in ("uncached", "degraded"):
+        assert found[targets.TARGETS[name].what]["ratio"] > 0
+
+
+@pytest.mark.long
+def test_a_row_is_measured_on_each_server(capsys: pytest.CaptureFixture[str]) -> None:
+    assert rivals.main([*SHORT, "--servers", "objstore,uncached", "--only", "get 1MiB"]) == 0
+    head, row, *_ = capsys.readouterr().out.splitlines()
+    assert head.split()[-2:] == ["objstore", "uncached"] and row.startswith("get 1MiB") and row.count("(") == 2
+
+
+def test_a_rival_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    with pytest.raises(SystemExit, match="no `weed` in PATH"):
+        rivals.main(["--servers", "seaweedfs"])
