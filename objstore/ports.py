@@ -26,6 +26,7 @@ Buffer: TypeAlias = bytes | bytearray | memoryview
 Payload: TypeAlias = Buffer | FilePart
 
 BLOCK = 4096  # of files: what is written directly, and given back by a hole
+NO_ROOM = (errno.ENOSPC, errno.EDQUOT)  # a quota that is reached is a full disk, and no broken one
 
 
 def padded(length: int) -> int:
@@ -50,7 +51,7 @@ class Random(Protocol):
 
 
 class File(Protocol):
-    """An open file. Blocking; call from an executor. OSError carries the reason (ENOSPC, EIO)."""
+    """An open file. Blocking; call from an executor. OSError carries the reason (NO_ROOM, EIO)."""
 
     def pread(self, length: int, offset: int) -> bytes:
         """Up to `length` bytes; fewer only at the end of the file."""

@@ -220,7 +220,7 @@ def _read_to_the_end(pipe: int) -> None:
 def _as_os_error(error: lmdb.Error) -> OSError:
     if isinstance(error, _DAMAGE):
         return DamagedKV(str(error))
-    full = isinstance(error, (lmdb.MapFullError, lmdb.DiskError))
+    full = isinstance(error, (lmdb.MapFullError, lmdb.DiskError)) or str(error).endswith(os.strerror(errno.EDQUOT))
     return OSError(errno.ENOSPC if full else errno.EIO, f"index: {error}")
 
 

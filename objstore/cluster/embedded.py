@@ -29,7 +29,7 @@ from objstore.cluster.store import Change, CoordinatorStore
 from objstore.model import limits
 from objstore.model.cluster import ClusterIdentity, decode_identity, encode_identity
 from objstore.model.errors import Fatal, InsufficientStorage, InvalidRequest, Overloaded, Unavailable, WireError
-from objstore.ports import KV, Buffer, Clock, Disk, Random, Transport, Write
+from objstore.ports import KV, NO_ROOM, Buffer, Clock, Disk, Random, Transport, Write
 from objstore.wire import messages as msg
 
 log = logging.getLogger(__name__)
@@ -186,7 +186,7 @@ class CoordinatorService:
         try:
             await asyncio.get_running_loop().run_in_executor(None, self._store_both, kept, writes)
         except OSError as error:
-            if error.errno == errno.ENOSPC:
+            if error.errno in NO_ROOM:
                 raise InsufficientStorage(f"the disk of the coordinator is full ({error}); free some space") from error
             if error.errno == errno.ENOENT:
                 fatal = Fatal(

@@ -45,7 +45,7 @@ from objstore.node.overlaid import Ahead, Overlaid
 from objstore.node.pace import Pace
 from objstore.node.sync_times import SyncTimes
 from objstore.node.volumes import Volumes
-from objstore.ports import KV, DamagedKV, Scans, Write
+from objstore.ports import KV, NO_ROOM, DamagedKV, Scans, Write
 
 logger = logging.getLogger(__name__)
 
@@ -137,7 +137,7 @@ class GroupCommit:
         try:
             self._kv.commit([*rows, self._journal.end_row])
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in NO_ROOM:
                 raise
             self._ahead = {(table, key): row for table, key, row in rows}
             self._ahead_bytes, self.is_short = _size(self._ahead), True
@@ -217,7 +217,7 @@ class GroupCommit:
             return self.refusal()
         if error.errno in SHORTAGES:
             return shortage(error)
-        if error.errno == errno.ENOSPC:
+        if error.errno in NO_ROOM:
             return InsufficientStorage(f"The disk of this node is full ({error}); free space or add nodes.")
         self._fail_for_good(Fatal(f"The disk of this node failed ({error}); the node stops. Check or replace it."))
         return self.refusal()
@@ -339,7 +339,7 @@ class GroupCommit:
         try:
             stored = await loop.run_in_executor(None, self._storing())
         except OSError as error:
-            self.is_short |= error.errno == errno.ENOSPC and bool(self._ahead)
+            self.is_short |= error.errno in NO_ROOM and bool(self._ahead)
             self._fail_all(self.failed(error))
             return
         self._settle_batch(stored, loop.time(), loop.time() - began)
@@ -405,7 +405,7 @@ class GroupCommit:
             try:
                 sync()
             except OSError as error:
-                if error.errno != errno.ENOSPC:
+                if error.errno not in NO_ROOM:
                     raise
                 full[number] = error
         writes: list[Write] = []
@@ -436,7 +436,7 @@ class GroupCommit:
             self._kv.commit([*ahead, *writes, appended.row, *([] if journal.may_lead else [journal.ahead_row()])])
             journal.may_lead = True
         except OSError as error:
-            if error.errno == errno.ENOSPC or error.errno in SHORTAGES:
+            if error.errno in NO_ROOM or error.errno in SHORTAGES:
                 journal.undo(appended)
             raise  # any other error ends the node; whether the row came through is seen at the next start
         return _Stored(full, appended, indexed=True)

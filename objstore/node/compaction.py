@@ -6,7 +6,8 @@ the journal happened later. Of the other records of a file only the highest tag 
 its floor as it is now: a drop or a forget kills what lies before it, and nothing older than the oldest file is left.
 
 A journal that has lost records (`Journal.incomplete`) is written again from the rows instead, whole. The tags under
-which values were accepted are not in the rows; there the fence stands for them.
+which values were accepted are not in the rows; there the fence stands for them. On a full node there is no room
+for two journals: old files go as the new ones grow, and for so long what they held is in the rows alone.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ class _Rewrite:
     """How far the rows are written again."""
 
     begin: int  # number of the first file that holds them
+    size_bytes: int  # of the journal before that
     is_begun: bool = False  # fences and floors are written
     at: bytes | None = b""  # next row; None: there are no more
     following: bytes | None = None  # `at` once the step that was planned last is durable
@@ -214,14 +216,16 @@ class Compactor:
     async def _write_again(self) -> None:
         rewrite = self._rewrite
         if rewrite is None:
-            rewrite = self._rewrite = _Rewrite(self._journal.number + 1)
+            rewrite = self._rewrite = _Rewrite(self._journal.number + 1, self._journal.size_bytes)
             self._journal.close_file()
+        await self._make_room(rewrite)
         if not rewrite.is_begun:
             await self._commits.submit(plan=self._plan_state)
             rewrite.is_begun = True
         while rewrite.at is not None:
             await self._commits.submit(plan=partial(self._plan_rows, rewrite, rewrite.at))
             rewrite.at = rewrite.following
+            await self._make_room(rewrite)
             if self._stopping.is_set():
                 return
         await self._commits.submit([self._journal.first_row(rewrite.begin), self._journal.complete_row()])
@@ -229,6 +233,15 @@ class Compactor:
         self._rewrite = None
         await self._drop_before(rewrite.begin)
         logger.info("The record journal is complete again")
+
+    async def _make_room(self, rewrite: _Rewrite) -> None:
+        """The newest file stays: the index knows how far it goes."""
+        journal = self._journal
+        while journal.first < min(rewrite.begin, journal.number):
+            if journal.size_bytes < rewrite.size_bytes or not self._is_full():
+                return
+            await self._commits.submit([journal.first_row(journal.first + 1)])
+            await self._drop_before(journal.first + 1)
 
     def _plan_state(self) -> Planned:
         state = [form.encode_fence(partition, tag) for partition, tag in rows.fences(self._kv)]

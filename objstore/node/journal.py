@@ -28,7 +28,7 @@ from objstore.model.errors import Corrupt, Fatal
 from objstore.model.limits import MIB
 from objstore.node import journal_format as form
 from objstore.node.journal_format import HEADER_BYTES, Header, Record
-from objstore.ports import KV, DamagedKV, Disk, File, Write, padded
+from objstore.ports import KV, NO_ROOM, DamagedKV, Disk, File, Write, padded
 
 logger = logging.getLogger(__name__)
 
@@ -162,25 +162,34 @@ class Journal:
         file = self._disk.open(self._path(self.number))
         size = file.size()
         try:
-            self._salt = form.decode_header(file.pread(HEADER_BYTES, 0)).salt
-            if size < self._end:
-                raise Corrupt(f"{self._path(self.number)} was cut to {size} of {self._end} bytes")
-        except Corrupt as error:
+            tail, is_clean = self._tail_of(file, size)
+        except (Corrupt, OSError) as error:
+            if isinstance(error, OSError) and error.errno != errno.EIO:
+                raise
             self._lament(str(error))
             self._end = size
             return []
-        try:
-            tail = form.read_tail(file.pread, self._end, size, self._salt)
-        except Corrupt as error:
-            raise Fatal(f"{self._path(self.number)}: {error}. Start the release that wrote it.") from error
         if tail.is_lost:
             raise DamagedKV(f"the record journal is damaged at byte {tail.end} of {self._path(self.number)}")
-        if not form.is_zero(file.pread, tail.end, size):
+        if not is_clean:
             _cut(file, tail.end, size - tail.end)
+        elif tail.records:
+            file.sync()  # whoever wrote them may have been killed before that
         self._end, self._allocated = tail.end, size
         self._file = file
         self._closed = False
         return tail.records
+
+    def _tail_of(self, file: File, size: int) -> tuple[form.Tail, bool]:
+        """... and whether there are only zeros behind it."""
+        self._salt = form.decode_header(file.pread(HEADER_BYTES, 0)).salt
+        if size < self._end:
+            raise Corrupt(f"{self._path(self.number)} was cut to {size} of {self._end} bytes")
+        try:
+            tail = form.read_tail(file.pread, self._end, size, self._salt)
+        except Corrupt as error:
+            raise Fatal(f"{self._path(self.number)}: {error}. Start the release that wrote it.") from error
+        return tail, form.is_zero(file.pread, tail.end, size)
 
     def _lament(self, why: str) -> None:
         logger.error("The record journal is not complete: %s. It is written again from the index.", why)
@@ -224,7 +233,7 @@ class Journal:
         try:
             batch.file.pwrite(_ZEROS[: max(0, length)], batch.end)
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in NO_ROOM:
                 raise
         self._allocated = max(batch.end, batch.file.size())
 

@@ -51,7 +51,8 @@ INDEX = "index"
 TABLES = (identity.TABLE, *index.TABLES, *register_rows.TABLES, journal.TABLE, trimming.TABLE, sealed.TABLE)
 COUNTED = tuple(table for table in TABLES if table not in (register_rows.INLINE, sealed.TABLE))
 TICK_S = 10.0
-RECORD_FILES_MIN = 32  # files of the record journal that a node has room for
+RECORD_FILES_MIN = 80  # files of the record journal that a node has room for; four, where it keeps a twentieth free
+RECORD_FILE_BYTES_MIN = 8 * limits.MIB  # however small the reserve
 
 INCOMING = (msg.FragPut, msg.FragOpen, msg.FragCommit)
 READS = frozenset((msg.RegRead, msg.RegReads, msg.FragRead))
@@ -109,8 +110,9 @@ async def open_node(
         kv = SealedKV(raw, COUNTED, on_damage=on_damage)
         kv.check(remember=True)
         found = identity.establish(disk, kv, cluster_id, partition_bits, fresh_id)
-        # What nothing needs any more may fill a file: on a small node that must not be all there is.
-        file_bytes = min(record_file_bytes, capacity_bytes // RECORD_FILES_MIN)
+        # Compaction copies a file before it goes, also when no more than half of the reserve is left.
+        room_for_copy = min(capacity_bytes // RECORD_FILES_MIN, max(reserve_bytes // 4, RECORD_FILE_BYTES_MIN))
+        file_bytes = min(record_file_bytes, room_for_copy)
         begun = partial(Journal, file_bytes=file_bytes, reserve_bytes=reserve_bytes)
         records = begun(disk, cluster_id, found.node_id, partial(random.bytes, SALT_BYTES))
         volumes = Volumes(disk, volume_bytes=volume_bytes)

@@ -25,6 +25,7 @@ class TrimFence:
         self._kv = kv
         self._commits = commits
         self._epoch = 0
+        self._asked = 0  # the highest that was sent to the index: a lower one must not follow it there
 
     def recover(self) -> None:
         row = self._kv.get(TABLE, _KEY)
@@ -33,6 +34,7 @@ class TrimFence:
     async def raise_to(self, epoch: int) -> None:
         """Durable on return."""
         if epoch > self._epoch:
+            epoch = self._asked = max(self._asked, epoch)
             await self._commits.submit([(TABLE, _KEY, _ROW.pack(_FORMAT, epoch))])
             self._epoch = max(self._epoch, epoch)
 

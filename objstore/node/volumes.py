@@ -338,13 +338,20 @@ class _Gaps:
             else:
                 logger.error("Volume %s is gone; its fragments count as corrupt", volume_path(extent.volume))
         if self._file is not None and extent.offset > self._end:
-            self._file.punch(self._end, extent.offset - self._end)
+            self._punch(self._file, self._end, extent.offset)
         self._end = extent.offset + padded(extent.length)
 
     def finish(self) -> dict[int, int]:
         """For each volume seen: the first offset that was never written."""
         self._close()
         return self._ends
+
+    def _punch(self, file: File, begin: int, end: int) -> None:
+        """A full file system may refuse even this, and only a node that runs can be relieved."""
+        try:
+            file.punch(begin, end - begin)
+        except OSError as error:
+            logger.warning("%d bytes of a volume stay taken until the next start: %s", end - begin, error)
 
     def _close(self) -> None:
         if self._number is None:
@@ -353,7 +360,7 @@ class _Gaps:
         if self._file is not None:
             size = padded(self._file.size())
             if size > end:
-                self._file.punch(end, size - end)
+                self._punch(self._file, end, size)
             end = max(end, size)
             self._file.close()
             self._file = None

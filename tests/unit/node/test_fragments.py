@@ -9,7 +9,15 @@ from collections.abc import Sequence
 import pytest
 
 from objstore.model import limits
-from objstore.model.errors import Corrupt, InsufficientStorage, InvalidRequest, NotFound, Overloaded, Unavailable
+from objstore.model.errors import (
+    Corrupt,
+    InsufficientStorage,
+    InvalidRequest,
+    NotFound,
+    Overloaded,
+    StaleEpoch,
+    Unavailable,
+)
 from objstore.model.manifest import FragmentId
 from objstore.node.budget import PayloadBudget
 from objstore.node.service import TABLES, NodeService
@@ -441,3 +449,18 @@ def test_large_payloads_wait_for_each_other_and_too_many_are_refused() -> None:
         assert order[-1] == "whole"
 
     asyncio.run(main())
+
+
+def test_the_fence_of_trims_never_falls() -> None:
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open()
+        await put(node, ONE, whole(ONE))
+        await asyncio.gather(ask(node, FragVerify(ONE.pack(), 7)), ask(node, FragVerify(ONE.pack(), 6)))
+        await node.close()
+        node = await rig.open()
+        with pytest.raises(StaleEpoch):
+            await ask(node, FragDelete(P, ONE.pack(), 6))
+        await node.close()
+
+    run(main())

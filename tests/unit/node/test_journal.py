@@ -14,18 +14,17 @@ import pytest
 from objstore.adapters.disk import LocalDisk
 from objstore.adapters.kv import LmdbKV
 from objstore.model.clock import ZERO
-from objstore.model.errors import InsufficientStorage, ObjstoreError, Overloaded
-from objstore.model.limits import KIB, MIB
+from objstore.model.errors import ObjstoreError
+from objstore.model.limits import KIB
 from objstore.model.records import Register, encode
-from objstore.model.scrubbing import ScrubControl, ScrubFound
 from objstore.node import compaction, index, journal
 from objstore.node import register_rows as rows
 from objstore.node.identity import FILE
 from objstore.node.identity import TABLE as IDENTITY
-from objstore.node.journal import files_in, path_of
+from objstore.node.journal import files_in
 from objstore.node.lost import Life
 from objstore.node.service import TABLES, NodeService
-from objstore.ports import Buffer, File
+from objstore.ports import File
 from objstore.wire.messages import (
     Ok,
     RegAccept,
@@ -42,7 +41,6 @@ from objstore.wire.messages import (
 )
 from tests.sim.disk import SimDisk, SimFile
 from tests.sim.kv import SimKV
-from tests.sim.loop import run as run_in_virtual_time
 from tests.unit.node.rig import BITS, CLUSTER, Rig, ask, ballot, level, run, with_node
 from tests.unit.node.test_registers import key
 
@@ -377,138 +375,6 @@ def test_a_power_cut_that_takes_the_index_along_loses_no_answered_value(event: i
         await again.close()
 
     run(main())
-
-
-class FullDisk(SimDisk):
-    """Some bytes are left. Like a file system, it takes what fits of a write before it says no."""
-
-    left: int | None = None
-
-    def open(self, path: str, *, create: bool = False) -> SimFile:
-        return _FullFile(self, super().open(path, create=create)._inode)
-
-
-class _FullFile(SimFile):
-    def pwrite(self, data: Buffer, offset: int) -> None:
-        disk = self._disk
-        assert isinstance(disk, FullDisk)
-        grows = max(0, offset + len(data) - self.size())
-        if disk.left is None or grows <= disk.left:
-            if disk.left is not None:
-                disk.left -= grows
-            super().pwrite(data, offset)
-            return
-        fits = len(data) - grows + disk.left
-        disk.left = 0
-        super().pwrite(bytes(data)[:fits], offset)
-        raise FULL
-
-
-@pytest.mark.parametrize("newest", [False, True])
-def test_the_scrub_finds_rot_in_the_journal_and_has_it_written_again(newest: bool) -> None:
-    async def main() -> None:
-        rig = Rig()
-        node = await rig.open(record_file_bytes=4 * KIB, scrub_rate=MIB)
-        for number in range(60):
-            await ask(node, RegAccept(number % 4, 2, key(b"%04d" % number), ballot(1), b"l", b"s"), b"d" * 300)
-        await asyncio.sleep(1)
-        numbers = files_in(rig.disk)[node.id]
-        rig.sim_disk.flip(path_of(node.id, numbers[-1] if newest else numbers[1]), 700)
-        node.steer_scrub(ScrubControl(start=1))
-        while node.report().scrub.obeyed != 1:
-            rig.clock.now += 1
-            await asyncio.sleep(1)
-        assert node.report().scrub.found_ever == ScrubFound(records=1)
-        await asyncio.sleep(10)
-        await level(node)
-        check(rig, node)
-        node.steer_scrub(ScrubControl(start=2))
-        while node.report().scrub.obeyed != 2:
-            rig.clock.now += 1
-            await asyncio.sleep(1)
-        assert node.report().scrub.found_ever == ScrubFound(records=1), "and finds nothing more"
-        await node.close()
-
-    run_in_virtual_time(main, 1)
-
-
-@pytest.mark.parametrize("left", [0, 1, 100, 300, 1000, 2500])
-@pytest.mark.parametrize("file_bytes", [1, 4 * KIB, MIB])
-def test_a_batch_that_does_not_fit_leaves_nothing_behind(
-    left: int, file_bytes: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(journal, "ALLOCATE_BYTES", 0)  # else there is room
-
-    async def main() -> None:
-        disk = FullDisk()
-        rig = Rig(disk)
-        node = await rig.open(record_file_bytes=file_bytes)
-        for time in (1, 2):
-            await ask(node, RegAccept(1, 2, key(b"old"), ballot(time), b"l", b"s"), bytes(500))
-        await level(node)
-        before = told_by_rows(rig)
-        disk.left = left
-        requests = [RegAccept(1, 2, key(b"%d" % i), ballot(9), b"l", b"s") for i in range(10)]
-        results = await asyncio.gather(*[ask(node, one, b"d" * 300) for one in requests], return_exceptions=True)
-        assert all(isinstance(result, InsufficientStorage) for result in results), "one batch, one fate"
-        await level(node)
-        assert told_by_rows(rig) == before and not rig.fatal
-        life = life_of(rig, node.id)
-        assert told_by_journal(rig, life) == before and life.damage.places == 0
-        disk.left = None
-        for one in requests[:3]:
-            assert await ask(node, one, b"e") == RegAccepted()
-        await level(node)
-        check(rig, node)
-        await node.close()
-        disk.crash(Random(left))
-        again = await rig.open(record_file_bytes=file_bytes)
-        check(rig, again)
-        await again.close()
-
-    run(main())
-
-
-@pytest.mark.parametrize("file_bytes", [1, MIB])
-@pytest.mark.parametrize(("error", "answer"), [(errno.ENOSPC, InsufficientStorage), (errno.ENOMEM, Overloaded)])
-def test_a_batch_that_the_index_did_not_take_is_cut_off_the_journal(
-    file_bytes: int, error: int, answer: type[ObjstoreError]
-) -> None:
-    """Or a node that loses its index later would report a value that it has denied to have accepted."""
-
-    async def test(rig: Rig, node: NodeService) -> None:
-        await ask(node, RegAccept(1, 2, key(b"a"), ballot(1), b"l", b"s"), b"data")
-        rig.sim_kv.fail_commit = OSError(error, "full")
-        fence = asyncio.ensure_future(ask(node, RegFence([2], 2)))  # whose row cannot wait
-        await asyncio.sleep(0)
-        with pytest.raises(answer):
-            await ask(node, RegAccept(1, 2, key(b"b"), ballot(1), b"l", b"s"), b"denied" * 1000)
-        with pytest.raises(answer):
-            await fence
-        rig.sim_kv.fail_commit = None
-        await level(node)
-        life = life_of(rig, node.id)
-        assert told_by_journal(rig, life) == told_by_rows(rig)
-        assert life.damage.places == 0
-        assert b"denied" not in b"".join(rig.disk.read_file(path_of(node.id, n)) for n in life.numbers)
-        await ask(node, RegAccept(1, 2, key(b"c"), ballot(1), b"l", b"s"), b"data")
-        await level(node)
-        check(rig, node)
-
-    with_node(test, record_file_bytes=file_bytes)
-
-
-def test_a_journal_that_cannot_be_cut_ends_the_node() -> None:
-    async def test(rig: Rig, node: NodeService) -> None:
-        await ask(node, RegAccept(1, 2, key(b"a"), ballot(1), b"l", b"s"), b"data")
-        rig.sim_disk.fail_sync = FULL  # of the append, and then of the zeros over it
-        with pytest.raises(ObjstoreError):
-            await ask(node, RegAccept(1, 2, key(b"b"), ballot(1), b"l", b"s"), b"data")
-        assert rig.fatal
-        with pytest.raises(ObjstoreError):
-            await ask(node, RegRead(1, 2, key(b"a")))
-
-    with_node(test)
 
 
 def test_a_refused_accept_is_not_recorded_and_a_promise_is_of_no_use_to_another_id() -> None:

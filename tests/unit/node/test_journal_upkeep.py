@@ -23,7 +23,8 @@ from objstore.wire.messages import (
     RegState,
 )
 from tests.unit.node.rig import Rig, ask, ballot, level, run, with_node
-from tests.unit.node.test_journal import EMPTY, FULL, FullDisk, Told, check, told_by_rows, until
+from tests.unit.node.test_journal import EMPTY, FULL, Told, check, told_by_rows, until
+from tests.unit.node.test_journal_faults import FullDisk
 from tests.unit.node.test_registers import key
 
 

@@ -17,7 +17,7 @@ from objstore.node.space import HYSTERESIS, Room, Space, Thresholds, level_of
 from objstore.wire.messages import FragDelete, FragOpen, FragOpened, FragPut
 from tests.sim.disk import SimDisk
 from tests.sim.kv import SimKV
-from tests.unit.node.rig import Rig, ask, blob_in, whole
+from tests.unit.node.rig import Rig, ask, blob_in, whole, with_node
 
 RISING = Thresholds(0.5, 0.7, 0.9)
 
@@ -217,3 +217,18 @@ def test_a_full_index_is_a_full_node_and_deletes_still_work() -> None:
         await node.close()
 
     run(main, 2)
+
+
+def test_a_quota_is_a_full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    def over(disk: SimDisk, count: int) -> None:
+        if count:
+            raise OSError(errno.EDQUOT, "Disk quota exceeded")
+
+    async def test(rig: Rig, node: NodeService) -> None:
+        one = FragmentId(blob_in(3), 0, 1)
+        with monkeypatch.context() as patch, pytest.raises(InsufficientStorage):
+            patch.setattr(SimDisk, "take", over)
+            await ask(node, FragPut(3, one.pack()), whole(one))
+        await ask(node, FragPut(3, one.pack()), whole(one))
+
+    with_node(test)

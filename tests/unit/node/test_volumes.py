@@ -13,7 +13,7 @@ from objstore.adapters.disk import LocalDisk
 from objstore.model.errors import InvalidRequest
 from objstore.node.volumes import BLOCK, DIRECT_BYTES_MIN, Extent, Volumes, volume_path
 from objstore.ports import Disk
-from tests.sim.disk import SimDisk
+from tests.sim.disk import SimDisk, SimFile
 
 VOLUME = 64 * BLOCK
 
@@ -221,3 +221,14 @@ def test_large_neighbours_are_written_together_and_nothing_between_others(monkey
     assert offsets == [0, extents[3].offset]
     for mark, extent in enumerate(extents, 1):
         assert file.pread(extent.length, extent.offset) == bytes((mark,)) * extent.length
+
+
+def test_a_hole_that_cannot_be_punched_does_not_fail_a_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(file: SimFile, offset: int, length: int) -> None:
+        raise OSError(errno.ENOSPC, "full")
+
+    disk = SimDisk()
+    volumes = started(disk)
+    _, kept, _ = (stored(volumes, bytes((number,)) * BLOCK) for number in (1, 2, 3))
+    monkeypatch.setattr(SimFile, "punch", full)
+    assert started(disk, [kept]).file(kept.volume).pread(kept.length, kept.offset) == b"\2" * BLOCK
