@@ -71,6 +71,11 @@ class Job:
     rebuild: tuple[Placed, ...] = ()
     move: tuple[Moved, ...] = ()
 
+    @property
+    def size(self) -> int:
+        """Bytes that it writes, but for headers and checksums."""
+        return (len(self.rebuild) + len(self.move)) * self.blob.segment_length(self.segment) // self.blob.k
+
     def fragment(self, shard: int) -> FragmentId:
         return FragmentId(self.blob.id, self.segment, shard)
 
@@ -118,7 +123,7 @@ class Rebuilder:
 
         epoch: of that layout; a node that was told of a newer one refuses (objstore/node/trimming.py)."""
         fragment = job.fragment(trimmed.shard).pack()
-        await self._verify(trimmed.home, fragment, epoch)
+        await self._verify(trimmed.home, fragment, epoch, WRITE_TIMEOUT_S)  # the survey waits meanwhile
         if not still_valid():
             return False
         request = FragDelete(job.partition, fragment, epoch)
@@ -208,8 +213,8 @@ class Rebuilder:
                 source.drop(shard, node, error)
                 await self._accuse(node, job.fragment(shard))
 
-    async def _verify(self, node: NodeId, fragment: bytes, epoch: int = 0) -> None:
-        await ask(self._calls, node, FragVerify(fragment, epoch), Ok, timeout_s=VERIFY_TIMEOUT_S)
+    async def _verify(self, node: NodeId, fragment: bytes, epoch: int = 0, timeout_s: float = VERIFY_TIMEOUT_S) -> None:
+        await ask(self._calls, node, FragVerify(fragment, epoch), Ok, timeout_s=timeout_s)
 
     async def _accuse(self, node: NodeId, fragment: FragmentId) -> None:
         """Bytes from there do not verify: let the node look itself. If it is the disk, the fragment is quarantined."""

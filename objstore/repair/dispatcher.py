@@ -40,6 +40,7 @@ FAILED_AFTER = 8  # attempts, after which an item counts as failed (and is still
 SET_ASIDE_MAX = 32  # segments passed over because their node has enough to do
 PLANNED_AT_ONCE = 50  # between two turns of the event loop
 TRIMS_PER_ROUND = 256
+TRIMS_S = 5.0  # after so long a round begins no more: the survey waits for it, and their node may hang
 HOLDS_UP_MOVES = 3  # attempts: who failed more often no longer keeps a rebalance waiting
 
 
@@ -334,6 +335,7 @@ class Dispatcher:
     async def _run(self, segment: bytes, running: _Running) -> None:
         job, work = running.job, running.work
         try:
+            await self._pace.pay(job.size)
             stored = await self._rebuilder.run(job, work.slot, self._pace.window_bytes)
             for one in stored:
                 self._inventory.holdings.note_stored(one.node, job.partition, one.fragment)
@@ -352,7 +354,7 @@ class Dispatcher:
     def _fail(self, segment: bytes, error: str, kind: Kind) -> None:
         known = self.failures.get(segment)
         attempts = known.attempts + 1 if known else 1
-        pause = min(RETRY_MAX_S, RETRY_S * 2 ** (attempts - 1)) * self._random.uniform(0.5, 1.0)
+        pause = min(RETRY_MAX_S, RETRY_S * 2 ** min(attempts - 1, 16)) * self._random.uniform(0.5, 1.0)
         self.failures[segment] = Failure(attempts, self._clock.monotonic() + pause, error)
         self._books.failed(kind)
         log.warning("repair of segment %s failed %d times, again in %.0f s: %s", segment.hex(), attempts, pause, error)
@@ -364,10 +366,12 @@ class Dispatcher:
         if self.paused:
             return 0
         segments = [segment for segment in self._trims if segment not in self._running][:TRIMS_PER_ROUND]
-        trimmed = 0
+        trimmed, until = 0, self._clock.monotonic() + TRIMS_S
 
         async def one(segment: bytes) -> None:
             nonlocal trimmed
+            if self._clock.monotonic() > until:
+                return
             del self._trims[segment]
             found = self._plan(segment)
             if found is None:

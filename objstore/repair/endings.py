@@ -123,7 +123,7 @@ class Endings:
 
     async def left_of_buckets(self) -> list[bytes]:
         """Registers of ended buckets that still say something; buckets that have had none for long are forgotten."""
-        ended = dict.fromkeys([bucket for bucket in self._inventory.ended_buckets if await self.is_gone(bucket)])
+        ended = dict.fromkeys([one for one in list(self._inventory.ended_buckets) if await self.is_gone(one)])
         if not ended:
             return []
         left: dict[BucketId, list[bytes]] = {bucket: [] for bucket in ended}

@@ -239,7 +239,7 @@ class Garbage:
     # --- orphans ---
 
     async def _find_orphans(self, horizon: int) -> dict[BlobId, list[bytes]]:
-        """Their segments."""
+        """Their segments, as far as a node that answers has something of them."""
         found: dict[BlobId, list[bytes]] = {}
         inventory = self._inventory
         drained = set(inventory.topology.node_ids).difference(inventory.topology.map.newest.layout.nodes)
@@ -251,7 +251,8 @@ class Garbage:
             made_ms = uuid7_ms(blob)
             if made_ms > younger or inventory.knows(blob):
                 continue
-            if made_ms <= horizon or any(node in drained for _, node in inventory.shards_listed(segment)):
+            holders = [node for _, node in inventory.shards_listed(segment) if node in inventory.live]
+            if holders and (made_ms <= horizon or not drained.isdisjoint(holders)):
                 found.setdefault(blob, []).append(segment)
         return found
 

@@ -30,7 +30,8 @@ TIMED = (FragHead, FragPut, FragRead, FragWrite, NodeStats)
 
 class Pace:
     def __init__(self, clock: Clock, budget: Budget) -> None:
-        self.budget = budget
+        self._budget = budget
+        self._budget_changed = asyncio.Event()
         self._clock = clock
         self._throttle = Throttle()
         self._paid_until = 0.0
@@ -39,6 +40,18 @@ class Pace:
         self._waiting: deque[tuple[float, asyncio.Future[None]]] = deque()
 
     # --- what is told ---
+
+    @property
+    def budget(self) -> Budget:
+        return self._budget
+
+    @budget.setter
+    def budget(self, budget: Budget) -> None:
+        """Who waits for the old one pays by the new one."""
+        if budget != self._budget:
+            self._budget, self._paid_until = budget, 0.0
+            self._budget_changed.set()
+            self._budget_changed = asyncio.Event()
 
     def observe(self, request: Request, size: int, seconds: float) -> None:
         self._throttle.observe(self._clock.monotonic(), (type(request), size.bit_length()), seconds)
@@ -74,11 +87,24 @@ class Pace:
     def work(self, on_written: Callable[[int], None]) -> Work:
         return Work(self, self._clock, on_written)
 
+    async def pay(self, size: int) -> None:
+        """Wait until the budget has so many bytes. For a whole job, before it begins: a node drops a stream that
+        pauses for long."""
+        while isinstance(self._budget, int):
+            now, changed = self._clock.monotonic(), self._budget_changed
+            self._paid_until = max(now, self._paid_until) + size / self._budget
+            if (pause := self._paid_until - now - BURST_S) <= 0:
+                return
+            try:
+                async with asyncio.timeout(pause):
+                    await changed.wait()
+            except TimeoutError:
+                return
+
     # --- operations ---
 
     async def enter(self, size: int) -> float:
         """Wait until an operation that writes so many bytes may begin; returns its weight."""
-        await self._spend(size)
         weight = self._weight(size)
         if self._waiting or not self._has_room(weight):
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -115,14 +141,6 @@ class Pace:
             if not turn.done():
                 self._take(weight)
                 turn.set_result(None)
-
-    async def _spend(self, size: int) -> None:
-        if not isinstance(self.budget, int):
-            return
-        now = self._clock.monotonic()
-        self._paid_until = max(now, self._paid_until) + size / self.budget
-        if (pause := self._paid_until - now - BURST_S) > 0:
-            await asyncio.sleep(pause)
 
 
 class Work:

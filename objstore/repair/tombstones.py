@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
@@ -43,9 +44,10 @@ class Tombstones:
         self.forgotten = 0  # registers, ever
 
     async def collect(self, topology: Topology, may_act: Callable[[], bool]) -> None:
+        """Some partitions, those that are due for longest first: there are more than get a turn within AGAIN_S."""
         now = self._clock.monotonic()
         looked = 0
-        for partition, tombstones in list(self._inventory.tombstones.items()):
+        for partition, tombstones in sorted(self._inventory.tombstones.items(), key=self._due_at):
             if not tombstones or now < self._due.get(partition, now):
                 continue
             if looked == PARTITIONS_MAX or not may_act():
@@ -59,6 +61,9 @@ class Tombstones:
                 except ObjstoreError as error:
                     log.info("deleted keys of partition %d are kept for now: %s", partition, error)
             self._due[partition] = now + wait_s
+
+    def _due_at(self, entry: tuple[int, object]) -> float:
+        return self._due.get(entry[0], -inf)
 
     def _oldest_age_s(self, tombstones: Iterable[Tombstone]) -> float:
         oldest = min(one.floor for one in tombstones)

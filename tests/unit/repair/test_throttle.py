@@ -124,6 +124,7 @@ async def _operations(pace: Pace, count: int, size: int, seconds: float) -> tupl
 
     async def one() -> None:
         nonlocal now, most
+        await pace.pay(size)
         async with pace.work(lambda written: None).slot(size):
             now += 1
             most = max(most, now)
@@ -141,7 +142,7 @@ def test_a_budget_holds_the_mean_rate_whatever_the_window() -> None:
             took, _ = await _operations(pace, 10, 100, 0.0)
         assert 4.4 <= took + 4 <= 5.1
         assert pace.why_slow == ""
-        begun = asyncio.gather(*(pace.enter(500) for _ in range(3)))
+        begun = asyncio.gather(*(pace.pay(500) for _ in range(3)))
         await asyncio.sleep(0)
         assert pace.why_slow == "at the budget of 1000 B/s"
         await begun
