@@ -14,6 +14,7 @@ from objstore.engine.buckets import ENABLED, Buckets, leave
 from objstore.engine.conditions import check
 from objstore.engine.exact import ExactReader, whole
 from objstore.engine.keystate import (
+    NULL,
     amended,
     attempt_of,
     born_of,
@@ -402,8 +403,8 @@ class Objects:
             if version_id is not None:
                 gone = find(state, version_id)
                 check(condition, gone)
-                if gone is None:
-                    return turned(state, buried(state, migration))
+                if gone is None:  # what an origin has, it has as the null version
+                    return turned(state, buried(state, migration) if version_id == NULL else state)
                 check_unlocked(gone.lock, now, bypass=bypass)
                 new = tell.of(removed(state, gone, now, migration), removed_event, gone, now)
                 return written(state, new, result=_did(gone, marker=False))

@@ -45,6 +45,7 @@ class Entry(NamedTuple):
 class Page(NamedTuple):
     entries: list[Entry]
     truncated: bool
+    token: str = ""  # where it goes on
 
 
 def found_of(headers: Mapping[str, str]) -> Found:
@@ -78,7 +79,7 @@ def page_of(document: bytes) -> Page:
             entries.append(Entry(key, int(_text_of(one, "Size")), etag, _ms(modified)))
         except ValueError as error:
             raise OriginUnavailable(f"the origin lists an object that cannot be understood: {error}") from error
-    return Page(entries, _text_of(root, "IsTruncated") == "true")
+    return Page(entries, _text_of(root, "IsTruncated") == "true", _text_of(root, "NextContinuationToken"))
 
 
 def tags_of(document: bytes) -> dict[str, str]:

@@ -31,9 +31,14 @@ _REPEATED = (408, 429, 500, 502, 503, 504)
 
 
 def new_session() -> aiohttp.ClientSession:
-    timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=SILENCE_S)
+    """With any number of connections: a download keeps one for as long as its client takes, and clients are counted
+    where they come in."""
     return aiohttp.ClientSession(
-        timeout=timeout, auto_decompress=False, cookie_jar=aiohttp.DummyCookieJar(), trust_env=False
+        connector=aiohttp.TCPConnector(limit=0),
+        timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=SILENCE_S),
+        auto_decompress=False,
+        cookie_jar=aiohttp.DummyCookieJar(),
+        trust_env=False,
     )
 
 
@@ -126,14 +131,21 @@ class OriginClient:
             return answers.tags_of(await response.read()) if response.status == 200 else {}
 
     async def page(self, prefix: str, after: str, limit: int) -> Page:
-        """Keys above `after` with this prefix, in the order of their bytes."""
+        """Keys above `after` with this prefix, in the order of their bytes. It has none only if there are none: a
+        service may give up on a long run of delete markers, and answer with no more than where to go on."""
         query = {"list-type": "2", "encoding-type": "url", "max-keys": str(limit), "prefix": prefix}
         if after:
             query["start-after"] = after
-        async with self._request("GET", query=query) as response:
-            if response.status == 404:
-                raise OriginUnavailable(f"the origin {self._name} has no bucket {self._origin.bucket!r}")
-            return answers.page_of(await response.read())
+        while True:
+            async with self._request("GET", query=query) as response:
+                if response.status == 404:
+                    raise OriginUnavailable(f"the origin {self._name} has no bucket {self._origin.bucket!r}")
+                page = answers.page_of(await response.read())
+            if page.entries or not page.truncated:
+                return page
+            if page.token == query.get("continuation-token") or not page.token:
+                raise OriginUnavailable(f"the origin {self._name} has more keys, but does not say where they go on")
+            query["continuation-token"] = page.token
 
     @property
     def _name(self) -> str:

@@ -2,6 +2,7 @@
 
     head, read, lists    a key of which nothing is known here is that of the origin, and copied behind
     conditional writes   the object is copied first, so that the change which decides sees it (INV-21)
+    versioned writes     the same, so that it is the version under theirs
     delete               leaves its mark (engine/objects.py); what is deleted here is never asked for again
     delete_bucket        refused, for not all of the bucket is here
 
@@ -186,16 +187,19 @@ class ReadThrough:
         return known[0]
 
     def _after_copy(self, work: Work, *, always: bool = False) -> Work:
-        """`always`: also without a condition; of the newest version only."""
+        """`always`: also without a condition and without versioning; of the newest version only."""
 
-        async def settled(bucket_name: str, key: str, *rest: Any, **options: Any) -> Any:
-            await self._settle(bucket_name, key)
+        async def settled(needs_copy: bool, bucket_name: str, key: str, *rest: Any, **options: Any) -> Any:
+            if needs_copy or _keeps_versions(await self._engine.get_bucket(bucket_name, fresh=False)):
+                await self._settle(bucket_name, key)
             return await work(bucket_name, key, *rest, **options)
 
-        def chosen(*arguments: Any, **options: Any) -> Awaitable[Any]:
+        def chosen(bucket_name: str, *rest: Any, **options: Any) -> Awaitable[Any]:
             condition = options.get("condition", ALWAYS)
             needs_copy = always or (condition is not ALWAYS and condition != ALWAYS)
-            return (settled if needs_copy else work)(*arguments, **options)
+            if needs_copy or (known := self._engine.peek_bucket(bucket_name)) is None or _keeps_versions(known):
+                return settled(needs_copy, bucket_name, *rest, **options)
+            return work(bucket_name, *rest, **options)
 
         return cast(Work, chosen)
 
@@ -238,3 +242,7 @@ class ReadThrough:
 
     async def _list_versions(self, lists: Lists, bucket_name: str, **options: Any) -> VersionPage:
         return await lists.versions(bucket_name, **options)
+
+
+def _keeps_versions(bucket: BucketInfo) -> bool:
+    return bucket.versioning == "Enabled"

@@ -23,6 +23,7 @@ from objstore.migrate.client import OriginClient
 from objstore.migrate.copying import Copier
 from objstore.migrate.origins import Origins
 from objstore.migrate.union import is_stale
+from objstore.model.bucketconfig import migration_of
 from objstore.model.errors import NoSuchBucket, ObjstoreError, OriginUnavailable
 from objstore.model.origin import FAILURES_SHOWN, Failure, MigrationProgress, Origin, decode_progress
 from objstore.model.records import Space
@@ -104,13 +105,15 @@ class Walker:
         names = await self._board.buckets()
         if self._clock.monotonic() >= self._search_at:
             known = await self._engine.list_buckets()
-            names = [bucket.name for bucket in known if self._origins.of(bucket) is not None]
+            names = [bucket.name for bucket in known if migration_of(bucket.config)]
             self._search_at = self._clock.monotonic() + SEARCH_S
         for name in names:
             try:
                 await self._migrate(name, may_act)
             except NoSuchBucket:
                 continue
+            except OriginUnavailable as error:
+                log.warning("the migration of bucket %s waits: %s", name, error)
 
     async def _migrate(self, name: str, may_act: Callable[[], bool]) -> None:
         while may_act():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from objstore.engine.keystate import state_of, told, turned
 from objstore.engine.moving import Changing
@@ -19,11 +19,13 @@ from objstore.register.change import Change, Outcome, body_of
 log = logging.getLogger(__name__)
 
 
-async def deliver(registers: Changing, sender: Sender, key: RegisterKey) -> bool:
+async def deliver(
+    registers: Changing, sender: Sender, key: RegisterKey, on_failure: Callable[[], None] = lambda: None
+) -> bool:
     """Send what can be sent now. True: nothing is left. Raises ObjstoreError when the register cannot be reached.
 
     Of one target the events of a key go in the order of their writes: after one that failed none is tried, unless it is
-    so old that it is given up."""
+    so old that it is given up. `on_failure` hears of each that was sent in vain."""
     events = state_of(body_of(await registers.read(key))).events  # as chosen: what is read is not taken back
     targets = dict.fromkeys(delivery.target for event in events for delivery in event.open)
     done: dict[bytes, set[Delivery]] = {event.sequence: set() for event in events}
@@ -31,7 +33,10 @@ async def deliver(registers: Changing, sender: Sender, key: RegisterKey) -> bool
 
     async def serve(target: str) -> None:
         for event, delivery in _of(target, events):
-            if not await _send(sender, event, delivery, key):
+            is_taken = await _send(sender, event, delivery, key)
+            if is_taken is False:
+                on_failure()
+            if not is_taken:
                 if event.at_ms >= oldest_ms:
                     return
                 _give_up(sender, event, delivery, key)
@@ -54,7 +59,7 @@ def _of(target: str, events: Sequence[Event]) -> list[tuple[Event, Delivery]]:
     return [(event, delivery) for event in events for delivery in event.open if delivery.target == target]
 
 
-async def _send(sender: Sender, event: Event, delivery: Delivery, key: RegisterKey) -> bool:
+async def _send(sender: Sender, event: Event, delivery: Delivery, key: RegisterKey) -> bool | None:
     body = event_document(event, delivery, key.name, sender.region)
     return await sender.send(delivery.target, body, delivery_id(event, delivery, key.name))
 

@@ -78,10 +78,10 @@ class Sender:
             return False
         return not health.failures or (not health.probing and self._clock.monotonic() >= health.again_at)
 
-    async def send(self, target: str, body: bytes, delivery_id: str) -> bool:
-        """Whether the target has answered with 2xx. False at once while it is left alone."""
+    async def send(self, target: str, body: bytes, delivery_id: str) -> bool | None:
+        """Whether the target has answered with 2xx. None, at once, while it is left alone."""
         if not self.may_try(target):
-            return False
+            return None
         health = self.health[target]
         probe = health.failures > 0
         health.probing |= probe

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
+from math import inf
 
 from objstore.engine.calls import in_parallel
 from objstore.engine.moving import Changing
@@ -36,6 +38,7 @@ class Sweeper:
         self._pending = pending
         self._grace_s = grace_s
         self._seen: dict[bytes, tuple[int, float]] = {}  # of registers: their oldest event, since when it is known here
+        self._failed_at: dict[bytes, float] = {}  # when an event of theirs was last sent in vain
         self.report: list[TargetReport] = []
 
     async def sweep(self, may_act: Callable[[], bool]) -> None:
@@ -46,19 +49,24 @@ class Sweeper:
             if not may_act() or not any(self._is_due(key, one) for one in self._pending.get(key, ())):
                 return
             try:
-                await deliver(self._registers, self._sender, RegisterKey.unpack(key))
+                await deliver(self._registers, self._sender, RegisterKey.unpack(key), partial(self._failed, key))
             except ObjstoreError as error:
                 log.info("events of register %s wait: %s", key.hex(), error)
 
         await in_parallel(WIDTH, due[:PER_ROUND], one)
         await self._look()
 
+    def _failed(self, key: bytes) -> None:
+        self._failed_at[key] = self._sender.monotonic()
+
     async def _look(self) -> list[bytes]:
-        """Report what is pending; registers to be delivered now, those that wait longest first."""
+        """Report what is pending; registers to be delivered now, those that wait longest first. Who has failed goes
+        last: a target that fails is tried with one event, which must not always be the one that it refuses."""
         now = self._sender.monotonic()
         counts: dict[str, tuple[int, int]] = dict.fromkeys(self._sender.health, (0, 0))
         before, self._seen = self._seen, {}
-        due: list[tuple[float, bytes]] = []
+        self._failed_at = {key: at for key, at in self._failed_at.items() if key in self._pending}
+        due: list[tuple[float, float, bytes]] = []
         for number, (key, waiting) in enumerate(list(self._pending.items()), 1):
             if number % YIELD_EVERY == 0:
                 await asyncio.sleep(0)
@@ -66,19 +74,19 @@ class Sweeper:
             known = before.get(key)
             self._seen[key] = known if known is not None and known[0] == oldest_ms else (oldest_ms, now)
             if any(self._is_due(key, one) for one in waiting):
-                due.append((self._seen[key][1], key))
+                due.append((self._failed_at.get(key, -inf), self._seen[key][1], key))
             for one in waiting:
                 events, oldest = counts.get(one.target, (0, 0))
                 counts[one.target] = (events + one.events, min(oldest or one.oldest_ms, one.oldest_ms))
         self.report = [self._report(name, *counts[name]) for name in sorted(counts)]
-        return [key for _, key in sorted(due)]
+        return [key for *_, key in sorted(due)]
 
     def _is_due(self, key: bytes, waiting: Waiting) -> bool:
         """Its target can be tried, or it has been tried for long enough. How long an event is left to its gateway goes
         by our own clock: that of the gateway, which the event bears, may be wrong."""
         if waiting.oldest_ms < self._sender.now_ms() - EVENT_KEPT_MS:
             return True
-        _, since = self._seen.get(key, (0, float("inf")))
+        _, since = self._seen.get(key, (0, inf))
         return self._sender.monotonic() - since >= self._grace_s and self._sender.may_try(waiting.target)
 
     def _report(self, name: str, events: int, oldest_ms: int) -> TargetReport:

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
 import pytest
+from aiohttp import web
 
 from objstore.adapters.clock import SystemClock
 from objstore.engine.keystate import state_of
@@ -358,5 +359,38 @@ def test_what_a_gateway_cannot_hold_is_left_to_the_repairer(monkeypatch: pytest.
         assert [len(await store.events(key)) for key in keys] == [0, 0, 0, 1, 1]
         await Sweeper(store.engine.registers, store.sender, await store.pending(*keys[3:]), 0).sweep(lambda: True)
         assert len(store.hook.records) == 5
+
+    play(script)
+
+
+def test_an_event_that_the_target_refuses_does_not_hold_up_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    answer = Webhook.answer
+
+    async def picky(self: Webhook, request: web.BaseRequest) -> web.StreamResponse:
+        self.status = 400 if b"poison" in await request.read() else 200
+        return await answer(self, request)
+
+    monkeypatch.setattr(Webhook, "answer", picky)
+
+    async def script(store: Store) -> None:
+        await store.begin(courier=False)
+        pending: dict[bytes, Any] = {}
+        sweeper = Sweeper(store.engine.registers, store.sender, pending, grace_s=0)
+
+        async def sweep(*names: str) -> None:
+            found = await store.pending(*names)
+            pending.clear()
+            pending.update({key: one for key, one in found.items() if one})
+            await sweeper.sweep(lambda: True)
+
+        await store.put("poison")
+        await sweep("poison")
+        good = [f"good{number}" for number in range(5)]
+        for key in good:
+            await store.put(key)
+        for _ in range(3):
+            store.clock.ahead_s += 3600
+            await sweep("poison", *good)
+        assert len(store.hook.records) == 5 and await store.events("poison")
 
     play(script)
