@@ -110,9 +110,7 @@ async def open_node(
         kv = SealedKV(raw, COUNTED, on_damage=on_damage)
         kv.check(remember=True)
         found = identity.establish(disk, kv, cluster_id, partition_bits, fresh_id)
-        # Compaction copies a file before it goes, also when no more than half of the reserve is left.
-        room_for_copy = min(capacity_bytes // RECORD_FILES_MIN, max(reserve_bytes // 4, RECORD_FILE_BYTES_MIN))
-        file_bytes = min(record_file_bytes, room_for_copy)
+        file_bytes = min(record_file_bytes, _room_for_copy(capacity_bytes, reserve_bytes))
         begun = partial(Journal, file_bytes=file_bytes, reserve_bytes=reserve_bytes)
         records = begun(disk, cluster_id, found.node_id, partial(random.bytes, SALT_BYTES))
         volumes = Volumes(disk, volume_bytes=volume_bytes)
@@ -144,6 +142,11 @@ async def open_node(
         boot=boot,
         clock=clock,
     )
+
+
+def _room_for_copy(capacity_bytes: int, reserve_bytes: int) -> int:
+    """Compaction copies a file of the journal before it goes, also when no more than half of the reserve is left."""
+    return min(capacity_bytes // RECORD_FILES_MIN, max(reserve_bytes // 4, RECORD_FILE_BYTES_MIN))
 
 
 def _mark_lost(disk: Disk, lost: IndexLost) -> None:
