@@ -32,6 +32,9 @@ from objstore.model.identity import BucketAcl, BucketPolicy, PublicAccessBlock
 _OF_ROOT = frozenset(("s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"))
 _TELLING = frozenset((Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.GET_OBJECT_ATTRIBUTES))
 _DEFERRED = frozenset((Operation.POST_OBJECT,))  # who asks stands in the body
+_SAID_IN_BODY = frozenset(  # their handlers check, once it is read
+    (Operation.PUT_OBJECT_TAGGING, Operation.PUT_OBJECT_RETENTION, Operation.PUT_OBJECT_LEGAL_HOLD)
+)
 _NO_POLICY = None, PublicAccessBlock()
 _ROOT_MAY = Decision(allowed="the root of the account")
 
@@ -60,8 +63,10 @@ class Access:
         self.caller = caller
         self._now_ms = now_ms
         self._context: dict[str, tuple[str, ...]] | None = None
+        self._said: dict[str, tuple[str, ...]] = {}  # by the body
         self.bucket: BucketInfo | None = None  # that was looked at last, as of the check of this request
         self._seen: dict[_Name, tuple[ObjectInfo, str]] = {}  # whose ACL allows what no policy does, with which grant
+        self._looked: dict[_Name, ObjectInfo | NotFound] = {}  # what was decided on
         self._looking: Callable[[], Awaitable[ObjectInfo]] | None = None
 
     async def check_operation(self, operation: Operation) -> None:
@@ -69,8 +74,26 @@ class Access:
         if operation in _DEFERRED:
             return
         target = self._target
-        for need in needs(operation, target.bucket, target.key, target.query, self._headers):
+        self._looked.clear()  # a copy to itself asks again
+        wanted = needs(operation, target.bucket, target.key, target.query, self._headers)
+        if operation in _SAID_IN_BODY and await self._asks_of_body(wanted[0]):
+            return
+        for need in wanted:
             await self.check(need)
+
+    async def check_body(
+        self, operation: Operation, said: Mapping[str, str], tags: Mapping[str, str] | None = None
+    ) -> None:
+        """`said`: condition keys, and their values in the body. S3Error AccessDenied."""
+        self._said = {key: (value,) for key, value in said.items()}
+        target = self._target
+        for need in needs(operation, target.bucket, target.key, target.query, self._headers):
+            await self.check(need, tags)
+
+    async def _asks_of_body(self, need: Need) -> bool:
+        of_bucket, _ = await self._bucket_policy(need)
+        own = (*self.caller.policies, *self.caller.limits)
+        return (of_bucket is not None and of_bucket.asks_of_body) or any(policy.asks_of_body for _, policy in own)
 
     def was_checked(self, bucket: BucketInfo, looking: Callable[[], Awaitable[ObjectInfo]]) -> None:
         """In place of `check_operation`: `may_always_read` has allowed it, and its object is being looked up."""
@@ -124,7 +147,7 @@ class Access:
             return Decision(allowed="the ACL of the bucket" if allowed else "")
         assert need.key is not None, "what the ACL of an object grants is asked of an object"
         try:
-            info = await self._engine.head_object(need.bucket, need.key, need.version_id)
+            info = await self._decided_on(need.bucket, need.key, need.version_id)
         except NotFound:  # whoever may list the bucket is told so
             listed = right.permission == acls.READ and acls.permits(of_bucket, acls.READ, signed=signed)
             return Decision(allowed="the ACL of the bucket" if listed else "")
@@ -134,12 +157,24 @@ class Access:
         return Decision(allowed="the ACL of the object")
 
     async def look_up(self, bucket: str, key: str, version_id: str | None) -> ObjectInfo:
-        """The object; where its ACL let this request pass, as it was then: what has come in its place since may have
-        another one."""
-        seen = self._seen.get((bucket, key, version_id)) if self._seen else None
-        if seen is not None:
-            return seen[0]
+        """The object; where its ACL, its tags or its absence let this request pass, as it was then: what has come
+        in its place since may be for others."""
+        if self._looked and (bucket, key, version_id) in self._looked:
+            return await self._decided_on(bucket, key, version_id)
         return await (self._looking() if self._looking else self._engine.head_object(bucket, key, version_id))
+
+    async def _decided_on(self, bucket: str, key: str, version_id: str | None) -> ObjectInfo:
+        """One look for the whole request. NotFound."""
+        name = bucket, key, version_id
+        if name not in self._looked:
+            try:
+                self._looked[name] = await self._engine.head_object(*name)
+            except NotFound as missing:
+                self._looked[name] = missing
+        found = self._looked[name]
+        if isinstance(found, NotFound):
+            raise found
+        return found
 
     def still_granted(self, bucket: str, key: str, version_id: str | None, stored: str) -> bool:
         """Whether what the ACL of the object allowed is allowed by this one, if it was an ACL that did."""
@@ -171,7 +206,7 @@ class Access:
                 now_ms=self._now_ms,
                 session=self.caller.session,
             )
-        context = self._context
+        context = {**self._context, **self._said} if self._said else self._context
         if need.version_id is not None:
             context = {**context, "s3:versionid": (need.version_id,)}
         if tags is not None:
@@ -184,8 +219,9 @@ class Access:
 
     async def _existing_tags(self, need: Need) -> dict[str, tuple[str, ...]]:
         assert need.bucket is not None and need.key is not None
+        look = self._decided_on if need.action.startswith("s3:Get") else self._engine.head_object  # not 1,000 deletes
         try:
-            info = await self._engine.head_object(need.bucket, need.key, need.version_id)
+            info = await look(need.bucket, need.key, need.version_id)
         except NotFound:
             return {}
         return tag_values("s3:existingobjecttag/", info.tags)

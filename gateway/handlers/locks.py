@@ -58,6 +58,7 @@ async def get_retention(call: Call) -> web.StreamResponse:
 async def put_retention(call: Call) -> web.StreamResponse:
     now = call.settings.clock.wall_ms()
     wanted = locks.parse_retention(await read_document(call), now)
+    await call.access.check_body(call.operation, locks.condition_keys(wanted))
     bypass = locks.bypasses(call.headers)
 
     def edit(version: ObjectVersion) -> ObjectVersion:
@@ -78,6 +79,7 @@ async def get_legal_hold(call: Call) -> web.StreamResponse:
 
 async def put_legal_hold(call: Call) -> web.StreamResponse:
     on = locks.parse_hold(await read_document(call))
+    await call.access.check_body(call.operation, {"s3:object-lock-legal-hold": "ON" if on else "OFF"})
 
     def edit(version: ObjectVersion) -> ObjectVersion:
         return msgspec.structs.replace(version, lock=msgspec.structs.replace(version.lock, hold=on, released=not on))

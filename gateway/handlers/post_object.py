@@ -88,8 +88,7 @@ def _as_put(call: Call, form: _Form, auth: Auth) -> Call:
         given = tags.parse(fields["tagging"].encode(), tags.OBJECT_TAGS_MAX)
         pairs = (f"{percent_encode(name)}={percent_encode(value)}" for name, value in given.items())
         headers["x-amz-tagging"] = "&".join(pairs)
-    if "host" in call.headers:
-        headers["host"] = call.headers["host"]
+    headers |= {name: call.headers[name] for name in ("host", "referer", "user-agent") if name in call.headers}
     target = call.target._replace(key=fields["key"], query=Query())
     check_expected_owner(headers)
     operation = route("PUT", call.bucket, target.key, target.query, headers)
@@ -126,7 +125,7 @@ async def _store(call: Call, form: _Form) -> web.StreamResponse:
 
 def _answer(call: Call, fields: dict[str, str], info: ObjectInfo, headers: dict[str, str]) -> web.StreamResponse:
     where = fields.get("success_action_redirect") or fields.get("redirect", "")
-    if urlsplit(where).scheme in ("http", "https") and "\n" not in where and "\r" not in where:
+    if _scheme(where) in ("http", "https") and "\n" not in where and "\r" not in where:
         etag = percent_encode(f'"{info.etag}"')
         more = f"bucket={percent_encode(call.bucket)}&key={percent_encode(call.key)}&etag={etag}"
         where = percent_encode(where, keep=_OF_URLS)
@@ -141,6 +140,13 @@ def _answer(call: Call, fields: dict[str, str], info: ObjectInfo, headers: dict[
         response.set_status(201)
         return response
     return empty(200 if status == "200" else 204, headers)
+
+
+def _scheme(url: str) -> str:
+    try:
+        return urlsplit(url).scheme
+    except ValueError:
+        return ""
 
 
 class _Form:

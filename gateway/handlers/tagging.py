@@ -12,7 +12,6 @@ from gateway.handlers.call import Call
 from gateway.handlers.configs import configure, configured, deconfigure
 from gateway.handlers.responses import empty, xml
 from gateway.s3 import tags
-from gateway.s3.actions import of_object
 from gateway.s3.errors import S3Error
 from gateway.s3.reads import version_headers
 from objstore.model import notification
@@ -31,7 +30,7 @@ async def get_object_tags(call: Call) -> web.StreamResponse:
 
 async def put_object_tags(call: Call) -> web.StreamResponse:
     wanted = tags.parse(await read_document(call), tags.OBJECT_TAGS_MAX)
-    await call.access.check(of_object("PutObjectTagging", call.bucket, call.key, call.version_id), wanted)
+    await call.access.check_body(call.operation, {}, wanted)
     return empty(headers=await _amend(call, wanted, notification.TAGGED))
 
 

@@ -130,6 +130,13 @@ def parse_retention(body: bytes, now_ms: int) -> Retention:
     return Retention(mode, _in_future("RetainUntilDate", until, now_ms))
 
 
+def condition_keys(wanted: Retention) -> dict[str, str]:
+    """What policies see of it."""
+    if not wanted.mode:
+        return {}
+    return {"s3:object-lock-mode": wanted.mode, "s3:object-lock-retain-until-date": _iso(wanted.until_ms)}
+
+
 def retention(lock: Lock) -> bytes:
     content = xml.element("Mode", lock.mode) + xml.element("RetainUntilDate", _iso(lock.until_ms))
     return xml.document("Retention", content)

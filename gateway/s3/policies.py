@@ -7,6 +7,7 @@ protect nothing, silently. Source: AWS, "IAM JSON policy elements reference" and
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import re
 from collections.abc import Iterable, Mapping
@@ -27,6 +28,7 @@ _ELEMENTS = frozenset(
     ["Sid", "Effect", "Principal", "NotPrincipal", "Action", "NotAction", "Resource", "NotResource", "Condition"],
 )
 _OF_TAGS = "s3:existingobjecttag/"
+_OF_BODIES = ("s3:requestobjecttag", "s3:object-lock-")
 _SESSION = re.compile(r"arn:aws:sts::([0-9]{12})?:assumed-role/[^/*?]+/[^/*?]+")
 _NO_ACCOUNT = re.compile(r"(?<=^arn:aws:...):::")
 _PRINCIPAL_KINDS = frozenset(("AWS", "CanonicalUser", "Federated", "Service"))
@@ -68,7 +70,8 @@ class Statement:
         if any(matches(one, request.resource, known) for one in self.resources) is self.not_resources:
             return False
         if self.principals is not None:
-            found = any(_is(name, request.principal, self.allows) for name in self.principals)
+            exact = self.allows or self.not_principals
+            found = any(_is(name, request.principal, exact) for name in self.principals)
             if found is self.not_principals:
                 return False
         return all(holds(one, request.context, known) for one in self.conditions)
@@ -83,6 +86,11 @@ class Policy:
     def asks_for_tags(self) -> bool:
         """Whether a decision needs the tags that the object has."""
         return any(statement.asks_for_tags for statement in self.statements)
+
+    @property
+    def asks_of_body(self) -> bool:
+        """Whether a decision may need what some operations say in their bodies."""
+        return any(one.key.startswith(_OF_BODIES) for statement in self.statements for one in statement.conditions)
 
     @property
     def is_conditional(self) -> bool:
@@ -265,14 +273,14 @@ def _account_name(text: str) -> str:
     raise malformed(f"Invalid principal in policy: {text}")
 
 
-def _is(name: str, principal: Principal | None, allows: bool) -> bool:
-    """Whether a principal element means that caller. Leave for an account still has to be given to its users."""
+def _is(name: str, principal: Principal | None, exact: bool) -> bool:
+    """Whether a principal element means that caller. `exact`: an account is its root, without its users."""
     if name == "*":
         return True
     if principal is None:
         return False
     if name == ROOT_ARN:
-        return principal.is_root or not allows
+        return principal.is_root or not exact
     return name in (principal.arn, principal.issuer_arn)
 
 
@@ -341,9 +349,20 @@ def _is_public(statement: Statement) -> bool:
     return not any(_narrows(condition) for condition in statement.conditions)
 
 
+def _is_narrow(network: ipaddress.IPv4Network | ipaddress.IPv6Network) -> bool:
+    """As AWS draws the line: no wider than /8 or /32, or private."""
+    if isinstance(network, ipaddress.IPv4Network):
+        return network.prefixlen >= 8
+    return network.prefixlen >= 32 or network.subnet_of(ipaddress.IPv6Network("fc00::/7"))
+
+
 def _narrows(condition: Condition) -> bool:
     if condition.key not in _NARROWING or condition.operator.base not in _EQUAL or condition.operator.if_exists:
         return False
+    if condition.operator.negated or condition.operator.quantifier == "ForAllValues:":
+        return False  # they hold of nearly anybody, or of a request that has no such key
+    if condition.key == "aws:userid" and "anonymous" in map(str.casefold, condition.values):
+        return False
     if condition.operator.base == "IpAddress":
-        return all(not value.endswith("/0") for value in condition.values)
+        return all(_is_narrow(ipaddress.ip_network(value, strict=False)) for value in condition.values)
     return all("*" not in value and "?" not in value and "${" not in value for value in condition.values)

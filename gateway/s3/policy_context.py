@@ -81,7 +81,7 @@ def _who(auth: Auth, principal: Principal | None, now: datetime) -> dict[str, st
         "aws:principalaccount": ACCOUNT,
         "aws:principaltype": "AssumedRole" if principal.role else "User" if principal.user else "Account",
         "aws:userid": principal.id,
-        "s3:authtype": "REST-QUERY-STRING" if auth.presigned else "REST-HEADER",
+        "s3:authtype": "POST" if auth.of_form else "REST-QUERY-STRING" if auth.presigned else "REST-HEADER",
         "s3:signatureversion": "AWS4-HMAC-SHA256" if auth.scope else "AWS",
     }
     if principal.user:

@@ -40,8 +40,8 @@ class Condition(NamedTuple):
         wanted = (self.value, self.value.replace("\\$", "$"))  # \$ is a dollar sign
         if self.operator == "eq":
             return found in wanted
-        values = found.split(",") if self.field == "content-type" else [found]
-        return all(value.strip().startswith(wanted) for value in values)
+        values = [one.strip() for one in found.split(",")] if self.field == "content-type" else [found]
+        return all(value.startswith(wanted) for value in values)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,10 @@ def check_claim(claim: Claim, secret: str | None, keys: SigningKeys) -> Auth:
         }
         raise S3Error("SignatureDoesNotMatch", extra=extra)
     scope = credential.scope if credential is not None else ""
-    return Auth(claim.access_key, PayloadMode.UNSIGNED, "", claim.date, scope, claim.signature, key, presigned=True)
+    return Auth(
+        claim.access_key, PayloadMode.UNSIGNED, "", claim.date, scope, claim.signature, key,
+        presigned=True, of_form=True,
+    )  # fmt: skip
 
 
 # --- the policy --------------------------------------------------------------------------------------------------

@@ -89,6 +89,7 @@ class Auth(msgspec.Struct, frozen=True):
     signing_key: bytes
     presigned: bool = False
     expires_s: int | None = None  # after `date`; set: a presigned URL of this version
+    of_form: bool = False
 
     def __repr__(self) -> str:
         return f"<{self.access_key} {self.scope}>"  # never the key

@@ -184,6 +184,11 @@ def effective_headers(headers: dict[str, str], query: Query) -> dict[str, str]:
 
     S3Error InvalidArgument for a parameter that no header could be.
     """
+    if "AWSAccessKeyId" in query:  # the older signature takes these two for headers
+        for name in ("content-md5", "content-type"):
+            if query.get(name) and not headers.get(name):
+                check_header(name, query[name], f"parameter {name!r}")
+                headers = {**headers, name: query[name]}
     carried = query.headers
     if not carried:
         return headers
