@@ -5,6 +5,8 @@ What a handler does: `sealing_for_write` before it stores, `sealing_of` before i
 
 from __future__ import annotations
 
+import asyncio
+
 from aiohttp import web
 
 from gateway.handlers.bodies import read_document
@@ -14,6 +16,7 @@ from gateway.handlers.responses import empty, xml
 from gateway.s3 import encryption
 from gateway.s3.encryption import CustomerKey
 from gateway.s3.errors import S3Error
+from objstore.engine.buckets import CACHE_S
 from objstore.engine.sealing import Sealing, Unseal, new_sealing, open_sealing
 from objstore.engine.types import ObjectInfo
 from objstore.model import bucketconfig
@@ -113,6 +116,7 @@ async def put_bucket_encryption(call: Call) -> web.StreamResponse:
     record = encryption.parse_bucket_encryption(await read_document(call))
     _ring(call)  # else every upload that follows would fail
     await configure(call, record)
+    await asyncio.sleep(CACHE_S)  # so long another gateway may go by the bucket as it was, and store plain bytes
     return empty()
 
 

@@ -7,6 +7,7 @@ more are read, many at once.
 from __future__ import annotations
 
 import asyncio
+from itertools import dropwhile
 
 from objstore.engine.buckets import Buckets
 from objstore.engine.keystate import NULL, shown_checksum, shown_id, state_of
@@ -161,12 +162,14 @@ async def _plain(scan: BucketScan, limit: int) -> ObjectPage:
 
 
 def _older(versions: list[VersionEntry], marker: str) -> list[VersionEntry]:
-    """What follows the version that a page ended with. When that one is gone by now: those with lower ids, for ids are
-    made in the order of time."""
+    """What follows the version that a page ended with. When that one is gone by now: from the first on that is not
+    younger, for ids begin with their time. Where a null version stood nothing tells: rather some twice than never."""
     for place, version in enumerate(versions):
         if version.version_id == marker:
             return versions[place + 1 :]
-    return [version for version in versions if version.version_id < marker] if marker != NULL else []
+    if marker == NULL:
+        return versions
+    return list(dropwhile(lambda version: f"{version.modified_ms:012x}" > marker, versions))
 
 
 def after_prefix(prefix: bytes) -> bytes:

@@ -237,7 +237,7 @@ class Multipart:
                 parts=state.parts,
                 upload_id=upload,
                 tags=state.tags,
-                lock=state.lock,
+                lock=with_default(state.lock, bucketconfig.get(bucket.config, BucketLock), self._clock.wall_ms()),
                 sealed=state.sealed,
                 part_checksums=state.part_checksums,
             )

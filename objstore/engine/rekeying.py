@@ -17,7 +17,7 @@ import msgspec
 from objstore.engine.engine import Operations
 from objstore.engine.sealing import Sealing, open_sealing, rewrapped
 from objstore.engine.types import ObjectInfo, VersionEntry
-from objstore.model.errors import NotFound
+from objstore.model.errors import NoSuchUpload, NotFound
 from objstore.model.records import ObjectVersion
 from objstore.model.sealed import BY_CLIENT, KeyRing, Sealed
 from objstore.ports import Random
@@ -127,7 +127,10 @@ async def _count_uploads(engine: Operations, bucket: str, census: Census) -> Non
         try:
             page = await engine.list_uploads(bucket, after_key=after[0], after_upload=after[1])
             for upload in page.uploads:
-                sealed = (await engine.list_parts(bucket, upload.key, upload.upload_id, limit=1)).sealed
+                try:
+                    sealed = (await engine.list_parts(bucket, upload.key, upload.upload_id, limit=1)).sealed
+                except NoSuchUpload:
+                    continue  # ended meanwhile; what it has made is counted with the objects
                 if sealed is not None and sealed.kind != BY_CLIENT:
                     census.uploads[sealed.key_id] += 1
         except NotFound:

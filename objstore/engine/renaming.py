@@ -15,6 +15,7 @@ source next, or collects garbage, finds out and goes on from there (engine/movin
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 
 import msgspec
@@ -34,8 +35,8 @@ from objstore.engine.keystate import (
     turned,
     written,
 )
-from objstore.engine.movestate import NotCovered, arrived, borrowed_from, homes_of, leaving, lending
-from objstore.engine.moving import ObjectKeys, abandon, finish, object_key
+from objstore.engine.movestate import NotCovered, arrived, borrowed_from, homes_of, leaving, lending, moves_of
+from objstore.engine.moving import ObjectKeys, abandon, finish, object_key, take_back
 from objstore.engine.objects import Objects
 from objstore.engine.registers import Registers
 from objstore.engine.sealing import Renew
@@ -43,12 +44,12 @@ from objstore.engine.types import ALWAYS, WriteCondition
 from objstore.model import notification
 from objstore.model.bucketconfig import migration_of
 from objstore.model.context import current_origin
-from objstore.model.errors import Conflict, GivenUp, NoSuchKey, NotFound, NotRenamable, Unavailable
+from objstore.model.errors import Conflict, GivenUp, NoSuchKey, NotFound, NotRenamable, ObjstoreError, Unavailable
 from objstore.model.ids import uuid7
 from objstore.model.manifest import BlobRef
 from objstore.model.records import BucketState, KeyState, Leaving, ObjectVersion
 from objstore.ports import Clock, Random
-from objstore.register.change import Outcome
+from objstore.register.change import Outcome, body_of
 
 ATTEMPTS = 8
 PAUSE_S = 0.05
@@ -148,6 +149,18 @@ class Renames:
         await finish(self._registers, key, going, self._clock.wall_ms())
         if removal:
             self._objects.on_event(key)
+        for home, blobs in _by_home(version, one.source).items():
+            if home != one.source:
+                with contextlib.suppress(ObjstoreError):  # the rename is made
+                    await self._give_back(one, home, blobs)
+
+    async def _give_back(self, one: _Rename, home: bytes, blobs: list[BlobRef]) -> None:
+        """Earlier loans of these blobs to the source. Should they return there soon, garbage collection never would."""
+        key, ids = object_key(one.bucket.id, home), {blob.id for blob in blobs}
+        lent = moves_of(state_of(body_of(await self._registers.read(key)))).lent
+        loans = [loan for loan in lent if loan.to == one.source and any(blob.id in ids for blob in loan.blobs)]
+        for loan in loans[:-1]:
+            await take_back(self._registers, key, loan, self._clock.wall_ms())
 
     async def _lend(self, one: _Rename, home: bytes, id: bytes, blobs: list[BlobRef]) -> None:
         def lend(body: bytes) -> Outcome:

@@ -6,21 +6,28 @@ import asyncio
 import base64
 import hashlib
 import os
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from botocore.exceptions import ClientError
 
+from objstore.adapters.clock import SystemClock
 from objstore.adapters.randomness import SystemRandom
+from objstore.engine.engine import Operations
+from objstore.engine.reading import BlobReader
 from objstore.engine.rekeying import look
-from objstore.engine.types import VersionPage
-from objstore.model.sealed import KeyRing
+from objstore.engine.sealing import new_sealing
+from objstore.engine.types import UploadPage, VersionPage
+from objstore.engine.writing import BlobWriter
+from objstore.model.sealed import BY_CLUSTER, KeyRing
 from tests.s3.conftest import Endpoint, make_client
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
-from tests.s3.memory_engine import MemoryEngine
+from tests.s3.memory_engine import MemoryBlobs, MemoryEngine, _Random
 from tests.s3.wire import Wire
+from tests.unit.engine.test_renaming import with_engine
 
 KEY = bytes(range(100, 132))
 OTHER = bytes(range(200, 232))
@@ -327,3 +334,57 @@ def test_a_bucket_can_refuse_keys_of_clients(s3: Any, bucket: str, wire: Wire) -
 def test_a_default_that_cannot_be_is_refused(wire: Wire, bucket: str, inner: str, status: int) -> None:
     body = f"<ServerSideEncryptionConfiguration>{inner}</ServerSideEncryptionConfiguration>".encode()
     assert wire.request("PUT", f"/{bucket}?encryption", body=body).status == status
+
+
+@contextmanager
+def _client_of(engine: MemoryEngine) -> Iterator[Any]:
+    with local_gateway(engine) as gateway:
+        yield make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))
+
+
+def test_the_default_encryption_of_a_bucket_holds_at_once_for_every_gateway() -> None:
+    one, other, blobs = MemoryEngine(), MemoryEngine(), MemoryBlobs()
+    Operations.__init__(
+        other, one.registers, cast(BlobWriter, blobs), cast(BlobReader, blobs), SystemClock(), _Random()
+    )
+    with _client_of(one) as admin, _client_of(other) as writer:
+        admin.create_bucket(Bucket="bkt")
+        writer.head_bucket(Bucket="bkt")
+        admin.put_bucket_encryption(Bucket="bkt", ServerSideEncryptionConfiguration=default())
+        answer = writer.put_object(Bucket="bkt", Key="k", Body=b"secret" * 10_000)
+    assert not any(b"secret" in kept for kept in blobs.bytes.values())
+    assert answer["ServerSideEncryption"] == "AES256"
+
+
+def test_without_the_key_of_the_client_nothing_is_told_of_the_plain_bytes(s3: Any, bucket: str) -> None:
+    upload = s3.create_multipart_upload(Bucket=bucket, Key="k", ChecksumAlgorithm="CRC32", **customer())["UploadId"]
+    named = {"Bucket": bucket, "Key": "k", "UploadId": upload}
+    s3.upload_part(**named, PartNumber=1, Body=b"4711", ChecksumAlgorithm="CRC32", **customer())
+    shown = s3.list_parts(**named)["Parts"][0].get("ChecksumCRC32")
+    assert shown != base64.b64encode(zlib.crc32(b"4711").to_bytes(4, "big")).decode()
+    key, md5 = (base64.b64encode(raw).decode() for raw in (KEY, hashlib.md5(KEY).digest()))  # boto3 does not, here
+    keyed = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": key, "SSECustomerKeyMD5": md5}
+    assert "ChecksumCRC32" in s3.list_parts(**named, **keyed)["Parts"][0]
+
+
+def test_an_upload_that_ends_while_keys_are_counted_hides_no_other() -> None:
+    """Who is told that nothing is under the old key takes it away."""
+    ring = KeyRing("new", {"new": b"n" * 32, "old": b"o" * 32})
+
+    async def work(engine: MemoryEngine) -> None:
+        first = await engine.create_upload("b", "a", {})
+        await engine.create_upload(
+            "b", "z", {}, sealed=new_sealing(BY_CLUSTER, "old", ring.keys["old"], "b", _Random()).record
+        )
+        list_uploads = engine.list_uploads
+
+        async def then_one_ends(bucket: str, **options: Any) -> UploadPage:
+            page = await list_uploads(bucket, **options)
+            await engine.abort_upload("b", "a", first)
+            return page
+
+        engine.list_uploads = then_one_ends  # type: ignore[assignment]
+        census = await look(engine, ring, _Random(), rewrap=False, tell=lambda _: None)
+        assert census.uploads == {"old": 1}
+
+    with_engine(work)

@@ -276,3 +276,12 @@ def test_a_lock_that_came_first_wins_where_no_version_would_be_left() -> None:
 
 async def once(data: bytes) -> AsyncIterator[bytes]:
     yield data
+
+
+def test_an_upload_that_was_begun_before_the_default_retention_does_not_escape_it(s3: Any, locked: str) -> None:
+    named = {"Bucket": locked, "Key": "k"}
+    upload = s3.create_multipart_upload(**named)["UploadId"]
+    s3.put_object_lock_configuration(Bucket=locked, ObjectLockConfiguration=configuration(Mode="GOVERNANCE", Days=1))
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**named, UploadId=upload, PartNumber=1, Body=b"x")["ETag"]}
+    s3.complete_multipart_upload(**named, UploadId=upload, MultipartUpload={"Parts": [part]})
+    assert s3.head_object(**named)["ObjectLockMode"] == "GOVERNANCE"

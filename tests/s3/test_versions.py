@@ -237,3 +237,24 @@ def test_many_versions_of_a_key_are_deleted_one_after_the_other_and_other_keys_m
         assert len(s3.delete_objects(Bucket="bkt", Delete={"Objects": named})["Deleted"]) == 30
         assert versions(s3, "bkt") == []
     assert most == {"a": 1, "b": 1, "c": 1, "all": 3}
+
+
+@pytest.mark.parametrize("null_is_newest", [False, True])
+def test_who_deletes_each_page_of_versions_before_the_next_has_seen_all(
+    s3: Any, bucket: str, null_is_newest: bool
+) -> None:
+    def versioning(status: str) -> None:
+        s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": status})
+
+    if not null_is_newest:
+        s3.put_object(Bucket=bucket, Key="k", Body=b"before versions")
+    versioning("Enabled")
+    for _ in range(2):
+        s3.put_object(Bucket=bucket, Key="k", Body=b"a version")
+    if null_is_newest:
+        versioning("Suspended")
+        s3.put_object(Bucket=bucket, Key="k", Body=b"after versions")
+    for page in s3.get_paginator("list_object_versions").paginate(Bucket=bucket, PaginationConfig={"PageSize": 1}):
+        for entry in page.get("Versions", []):
+            s3.delete_object(Bucket=bucket, Key=entry["Key"], VersionId=entry["VersionId"])
+    assert [entry["VersionId"] for entry in s3.list_object_versions(Bucket=bucket).get("Versions", [])] == []

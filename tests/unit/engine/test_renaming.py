@@ -11,7 +11,7 @@ import pytest
 
 from objstore.engine.keystate import state_of
 from objstore.engine.movestate import LENT_MAX, moves_of
-from objstore.engine.moving import settle
+from objstore.engine.moving import settle, take_back
 from objstore.engine.sealing import new_sealing
 from objstore.engine.types import WriteCondition
 from objstore.model.errors import (
@@ -336,5 +336,26 @@ def test_a_name_lends_to_no_more_than_can_be_kept() -> None:
         with pytest.raises(TooManyRenames, match="copy the object"):
             await engine.rename_object("b", "log", "log.x")
         assert await get(engine, "log") == BIG and await get(engine, "log.0") == BIG
+
+    with_engine(work)
+
+
+@pytest.mark.parametrize("away", ["home", "busy"])
+def test_one_object_is_renamed_there_and_back_for_ever(away: str) -> None:
+    """Garbage collection looks while it rests, which is nearly always."""
+
+    async def work(engine: MemoryEngine) -> None:
+        await put(engine, "home", BIG)
+        await engine.rename_object("b", "home", "idle")
+        home = await register(engine, "home")
+        for number in range(LENT_MAX + 1):
+            await engine.rename_object("b", "idle", away)
+            await engine.rename_object("b", away, "idle")
+            if number % 100 == 97:
+                for lent in moves_of(await state(engine, "home")).lent:
+                    await take_back(engine.registers, home, lent, 0)
+        after = await state(engine, "home")
+        assert await get(engine, "idle") == BIG and not after.retired
+        assert b"idle" in {lent.to for lent in moves_of(after).lent}
 
     with_engine(work)
