@@ -60,6 +60,7 @@ class Peers:
         self._unlisted: set[NodeId] = set()  # have no lease, and answered the last call all the same
         self._refreshing: asyncio.Task[None] | None = None
         self._asked = 0  # nodes, for the map
+        self.told_map: set[NodeId] = set()  # nodes that have said which map they remember
         self._encoded_request: Request | None = None  # the last one, and
         self._encoded: tuple[bytes, bool, int] = b"", False, 0
         self._closed = False
@@ -122,6 +123,7 @@ class Peers:
         except ObjstoreError as error:
             log.debug("node %s does not show the map: %s", node, error)
             return
+        self.told_map.add(node)
         if raw:
             self.directory.offer(bytes(raw))
 

@@ -42,6 +42,9 @@ class AntiEntropy:
 
         async def one(dispute: Dispute) -> None:
             nonlocal failed
+            if not all(map(self._calls.is_up, (dispute.source, *dispute.lagging))):
+                failed += 1  # each would wait for its time-out; the next look has disputes without that node
+                return
             try:
                 await self._send_again(partition, view.tag, dispute)
             except ObjstoreError as error:

@@ -9,7 +9,7 @@ from itertools import chain, islice, repeat
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
-from objstore.model.errors import ObjstoreError
+from objstore.model.errors import ObjstoreError, Unreachable
 from objstore.model.ids import NodeId
 from objstore.ports import Clock
 from objstore.repair.holdings import Holdings
@@ -132,6 +132,8 @@ class FragmentSurvey:
 
     async def _list(self, node: NodeId, partition: int) -> bytes:
         """Not older than what repair has noted."""
+        if not self._calls.is_up(node):
+            raise Unreachable(f"node {node} has fallen silent during this look")
         while True:
             noted = self._holdings.notes(node, partition)
             pages: list[bytes] = []

@@ -20,7 +20,7 @@ from operator import attrgetter, ne
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
 from objstore.model.cluster import ErasureCode
-from objstore.model.errors import ObjstoreError, StaleEpoch
+from objstore.model.errors import ObjstoreError, StaleEpoch, Unreachable
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
 from objstore.ports import Clock
@@ -87,6 +87,7 @@ class Surveyor:
         self._fragments = FragmentSurvey(calls, clock, self.inventory.holdings)
         self._registers = FollowedRegisters(calls)
         self._put_off: set[int] = set()  # partitions that the last look has left for the next one
+        self._has_failed = False  # registers of some partition could not be read in this look
         # Counters under which all was read, of registers and of fragments.
         self._meta_rest: _Counters | None = None
         self._data_rest: _Counters | None = None
@@ -99,9 +100,9 @@ class Surveyor:
         self._fragments.hurry()
 
     async def look(self, topology: Topology) -> bool:
-        """False: it is not to be shown. Either no member answers, so it says nothing of the data. Or replicas differ,
-        and none was heard before: only the next look tells a write on its way from one that they have missed."""
-        is_first = not self.stats
+        """False: it is not to be shown. Either no member answers, so it says nothing of the data. Or it is the first,
+        and lacks a partition; or replicas differ, and only the next look tells a write on its way from a missed one."""
+        is_first, self._has_failed = not self.stats, False
         self.stats = await self._ask_all(topology)
         self.inventory.set_cluster(topology, self.stats)
         self.inventory.begin_look()
@@ -125,7 +126,8 @@ class Surveyor:
         self.inventory.end_look()
         await self._judge()
         self.complete = True
-        return bool(self.stats) and not (is_first and any(look.suspects for look in self._meta.values()))
+        is_unsure = is_first and (self._has_failed or any(look.suspects for look in self._meta.values()))
+        return bool(self.stats) and not is_unsure
 
     async def _judge(self) -> None:
         while not self.inventory.is_judged:
@@ -176,6 +178,7 @@ class Surveyor:
                 complete = await self._read_partition(topology, partition, due[partition], digests, parts, needed)
             except ObjstoreError as error:
                 log.debug("survey: registers of partition %d: %s", partition, error)
+                self._has_failed = True
                 return
             self._registers.follow(partition, look.suspects)
             look.signature, look.at = look.seen if complete else None, now
@@ -307,7 +310,8 @@ class Surveyor:
             lagging = self._load_lags(partition, ballots, heard)
             if is_majority:
                 self._forget(partition, ballots)
-            await self._load(topology, partition, ballots, needed)
+            is_everybody = len(answering) == len(topology.meta_view(partition).sets[0])
+            await self._load(topology, partition, ballots, needed, is_everybody=is_everybody)
             records = self.inventory.records.get(partition, {})
             look.digest = digest_of(records) if is_majority else agreed
         if agreed is not None:
@@ -342,6 +346,8 @@ class Surveyor:
 
     async def _ballots(self, node: NodeId, partition: int, tag: int) -> dict[bytes, bytes]:
         """What a node accepted; StaleEpoch if it knows a newer layout, under which it may have dropped everything."""
+        if not self._calls.is_up(node):
+            raise Unreachable(f"node {node} has fallen silent during this look")
         found: dict[bytes, bytes] = {}
         after = b""
         while True:
@@ -394,14 +400,17 @@ class Surveyor:
         partition: int,
         ballots: Mapping[NodeId, Mapping[bytes, bytes]],
         needed: dict[int, None],
+        *,
+        is_everybody: bool,
     ) -> None:
-        """Decode registers whose newest ballot is not the one that was decoded."""
+        """Decode registers whose newest ballot is not the one that was decoded. A lower one only if all owners answer:
+        then the higher was never chosen, and is gone with whoever had it."""
         known = self.inventory.records.get(partition, {})
         newest = _newest(ballots)
         wanted: dict[NodeId, list[bytes]] = {}
         for key, (ballot, source) in newest.items():
             record = known.get(key)
-            if record is None or record.ballot < ballot:
+            if record is None or record.ballot < ballot or (is_everybody and record.ballot > ballot):
                 wanted.setdefault(source, []).append(key)
         tag = topology.meta_view(partition).tag
         uploads = False

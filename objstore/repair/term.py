@@ -133,7 +133,7 @@ class Term:
         self._garbage = Garbage(office.peers, office.registers, inventory, clock, settings)
         self._transition = Transition(office.peers, office.coordinator, office.registers.settle)
         self._planning = Planning(office.coordinator, self._transition, clock)
-        self._asked: set[NodeId] = set()  # nodes, for the map that they remember
+        office.peers.told_map.clear()  # they may have heard of later maps since the last term
         self._held_up = ""  # why the transition does not go on
         self._rest: _Rest | None = None
         self._forgot_at = float("-inf")
@@ -190,11 +190,16 @@ class Term:
         if not self._may_act():
             return False
         shown = decode_map(entry.value) if entry is not None else None
-        unasked = leases.keys() - self._asked  # they may know a later map than anybody whom this process has met
-        if entry is None or shown is None or unasked or shown.progress < self._map.progress:
-            await put_back(self._coordinator, self._directory, self._office.peers, entry)
-            self._asked |= unasked
+        peers = self._office.peers
+        if entry is None or shown is None or shown.progress < self._map.progress:
+            await put_back(self._coordinator, self._directory, peers, entry)
             return False
+        known = self._directory.topology
+        untold = leases.keys() - peers.told_map  # they may know a later map than anybody whom this process has met
+        if untold or (known is not None and shown.progress < known.map.progress):
+            is_put = await put_back(self._coordinator, self._directory, peers, entry)
+            if is_put or 2 * len(leases.keys() - peers.told_map) > len(leases):
+                return False
         now = Versioned(shown, entry.revision)
         self._map = now.map
         self._observe(leases)

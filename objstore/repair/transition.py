@@ -369,7 +369,7 @@ class Transition:
             async for page in pull_whole(self._calls, source, partition, held, keys):
                 for node in targets:
                     chosen = [one for one in page if node in lacking.get(one.key, ())]
-                    if chosen:
+                    if chosen and self._calls.is_up(node):
                         await self._install(partition, tag, node, chosen)
 
     async def _install(self, partition: int, tag: int, node: NodeId, records: Sequence[Whole]) -> None:

@@ -222,7 +222,7 @@ CANARIES = (
     Canary(
         "deleted before verified",
         REBUILDING,
-        (Edit("await self._verify(trimmed.home, fragment, epoch)", "pass"),),
+        (Edit("await self._verify(trimmed.home, fragment, epoch, WRITE_TIMEOUT_S)", "pass"),),
         "pytest tests/unit/engine/test_rebuilding.py",
         "INV-7: a surplus copy goes although nobody has read the one at home",
         limit=1,

@@ -33,12 +33,7 @@ CANARIES = (
     Canary(
         "told is what was sent",
         "objstore.notify.outbox",
-        (
-            Edit(
-                "if not await _send(sender, event, delivery, key):",
-                "if await _send(sender, event, delivery, key) is None:",
-            ),
-        ),
+        (Edit("if not is_taken:", "if is_taken is None:"),),
         "ambush notifications",
         "INV-20: an event goes though its target has refused it",
         limit=20,
