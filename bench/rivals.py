@@ -88,7 +88,7 @@ def main(words: Sequence[str] | None = None) -> int:
         found.error(f"--servers: there are {', '.join(SERVERS)}")
     if not rows:
         found.error(f"--only: there are {'; '.join(row.name for row in ROWS)}")
-    machine = limits.of_machine()
+    machine = limits.of_machine() | limits.of_disk()
     with ExitStack() as stack:
         servers = [stack.enter_context(SERVERS[name]()) for name in names]
         measured = {row.name: asyncio.run(measure(servers, row, arguments.seconds, arguments.rounds)) for row in rows}

@@ -170,7 +170,7 @@ def main(words: Sequence[str] | None = None) -> int:
     parts = arguments.parts.split(",")
     if not PARTS.keys() >= set(parts):
         found.error(f"--parts: there are {', '.join(PARTS)}")
-    machine = [Figure(name, value, "") for name, value in limits.of_machine().items()]
+    machine = [Figure(name, value, "") for name, value in (limits.of_machine() | limits.of_disk()).items()]
     reached = {name: value for part in parts for name, value in PARTS[part](arguments).items()}
     show("8 nodes, EC 4+2, every write synced", [*figures(reached), *machine], as_json=arguments.json)
     return 0

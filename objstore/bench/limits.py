@@ -1,24 +1,29 @@
-"""What the machine itself can do, in the same run: copying, MD5, syncing a file, talking to itself.
+"""What the machine itself can do, in the same run: copying, MD5, using its disk, talking to itself.
 
-A figure of ours means little on a machine that nobody knows and that does other work too; its ratio to these does. Each
-is the best of several short rounds on memory that was touched before, since disturbance can only slow a round down.
+A figure of ours means little on a machine that nobody knows and that does other work too; its ratio to these does. Most
+are the best of several short rounds on memory that was touched before, since disturbance can only slow a round down.
 """
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
+import mmap
 import os
 import random
+import shutil
 import socket
 import tempfile
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 BLOCK = 256 * 1024
 ARENA = 64 << 20  # more than the caches of a core hold
 ROUNDS = 5
+DISK_BYTES, DISK_BLOCK, DISK_AT_ONCE = 256 << 20, 2 << 20, 4
 
 
 def rate(
@@ -78,6 +83,29 @@ def fdatasync(
             at += size
 
         return rate(write, 1, seconds)
+
+
+def disk(folder: Path | str | None = None, size: int = DISK_BYTES, block: int = DISK_BLOCK) -> tuple[float, float]:
+    """Bytes per second of writing, and of reading, past the page cache as nodes do it, some blocks at a time. One pass
+    each over `size` bytes and not the best of several: a disk that is quick for a moment only is not quick.
+    OSError where the file system cannot do that."""
+    buffers = [mmap.mmap(-1, block) for _ in range(DISK_AT_ONCE)]
+    for buffer in buffers:
+        buffer[:] = random.Random(1).randbytes(block)
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as file, ThreadPoolExecutor(DISK_AT_ONCE) as threads:
+        fcntl.fcntl(file, fcntl.F_SETFL, os.O_DIRECT)
+
+        def timed(move: Callable[[int, list[mmap.mmap], int], int]) -> float:
+            def share(first: int) -> int:
+                places = range(first * block, size, DISK_AT_ONCE * block)
+                return sum(move(file.fileno(), [buffers[first]], at) for at in places)
+
+            begin = time.perf_counter()
+            moved = sum(threads.map(share, range(DISK_AT_ONCE)))
+            os.fdatasync(file)
+            return moved / (time.perf_counter() - begin)
+
+        return timed(os.pwritev), timed(os.preadv)
 
 
 def loopback(seconds: float = 0.5, size: int = 1) -> float:
@@ -148,3 +176,15 @@ def of_machine(folder: Path | str | None = None) -> dict[str, float]:
         "loopback round trips/s": loopback(0.2),
         "fdatasync 4 KiB/s": fdatasync(folder, seconds=0.3),
     }
+
+
+def of_disk(folder: Path | str | None = None) -> dict[str, float]:
+    """For results about large objects; takes a second or some. Nothing where it cannot be measured, or would take much
+    of the free space."""
+    if not hasattr(os, "O_DIRECT") or shutil.disk_usage(folder or tempfile.gettempdir()).free < 8 * DISK_BYTES:
+        return {}
+    try:
+        write, read = disk(folder)
+    except OSError:
+        return {}
+    return {"disk write MB/s": write / 1e6, "disk read MB/s": read / 1e6}

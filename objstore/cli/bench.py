@@ -35,6 +35,7 @@ from objstore.cli.progress import is_terminal
 from objstore.config.kinds import parse_size
 from objstore.local.folder import locate
 from objstore.model.errors import InvalidRequest
+from objstore.model.limits import MIB
 
 _USUAL = "put,get,range,head,list,delete"
 _KILL = re.compile(r"([a-z]\d+)@(\d+(?:\.\d+)?)s?")
@@ -119,7 +120,7 @@ async def _run(arguments: argparse.Namespace) -> int:
     phases = _phases(arguments)
     place = _place(arguments.endpoint, arguments.server)
     kills = _kills(arguments.kill, phases, place.cluster)
-    limits = _limits(place)
+    limits = _limits(place, phases)
     measured: list[Measured] = []
     line = _Line()
     async with Workers(arguments.processes) as workers:
@@ -166,7 +167,7 @@ async def _compare(arguments: argparse.Namespace) -> int:
     ]  # fmt: skip
     if alone := [phase.operation for phase in phases if phase.operation in ("degraded", "repair")]:
         raise InvalidRequest(f"{alone[0]} is measured by `objstore bench run`, on one cluster")
-    limits = _limits(places[0])
+    limits = _limits(places[0], phases)
     found: tuple[list[Measured], list[Measured]] = ([], [])
     line = _Line()
     async with Workers(arguments.processes) as workers:
@@ -320,11 +321,12 @@ def _kills(texts: Sequence[str], phases: Sequence[Phase], cluster: OwnCluster | 
     return found
 
 
-def _limits(place: Place) -> dict[str, float]:
-    """Of this machine, if the server is on it too."""
-    if place.cluster is not None:
-        return limits.of_machine(place.cluster.folder.path)
-    return limits.of_machine() if place.pids is not None else {}
+def _limits(place: Place, phases: Sequence[Phase]) -> dict[str, float]:
+    """Of this machine, if the server is on it too; of its disk, if that is known and may be what bounds a phase."""
+    if place.cluster is None:
+        return limits.of_machine() if place.pids is not None else {}
+    folder = place.cluster.folder.path
+    return limits.of_machine(folder) | (limits.of_disk(folder) if any(one.size >= MIB for one in phases) else {})
 
 
 def _result(place: Place, measured: list[Measured], limits: dict[str, float], *, partial: bool) -> Result:

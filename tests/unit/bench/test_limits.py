@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -30,3 +31,16 @@ def test_a_limit_is_a_figure(measure: Callable[[], float]) -> None:
 def test_syncing_leaves_nothing_behind(tmp_path: Path, extend: bool) -> None:
     assert limits.fdatasync(tmp_path, 512, 0.01, extend=extend) > 0
     assert list(tmp_path.iterdir()) == []
+
+
+def test_the_disk_is_measured_and_left_as_it_was(tmp_path: Path) -> None:
+    try:
+        assert min(limits.disk(tmp_path, 10 * 4096, 4096)) > 0
+    except OSError as error:
+        assert error.errno == errno.EINVAL, "a file system without O_DIRECT says so"
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_disk_with_little_room_is_not_measured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "DISK_BYTES", 1 << 60)
+    assert limits.of_disk(tmp_path) == {}
