@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import heapq
 import itertools
+import math
 import os
 import random
 import resource
@@ -90,7 +91,8 @@ class Load:
         self._busy = len(lines)
         for line in lines:
             self._proceed(line)
-        tick_at = time.monotonic() + TICK_S
+        tick = 1 - math.ceil(self.phase.warmup_s / TICK_S)  # counted from `measured_from`, so that two make a second
+        tick_at = measured_from + tick * TICK_S
         began, cpu = 0.0, 0.0
         while self._busy or not began:
             now = time.monotonic()
@@ -98,8 +100,9 @@ class Load:
                 began, cpu = now, _cpu_s()
                 self._forget_warmup()
             if now >= tick_at:
-                self._tick(now - measured_from)
+                self._tick(tick * TICK_S)
                 self._give_up(now)
+                tick += 1
                 tick_at += TICK_S
             until = tick_at if began else min(tick_at, measured_from)
             if self._pausing or self._idle:
@@ -109,6 +112,8 @@ class Load:
                 if descriptor in self._lines:
                     self._event(self._lines[descriptor], events)
         seconds = time.monotonic() - began
+        if time.monotonic() >= tick_at:
+            self._tick(tick * TICK_S)
         self._fold()
         for line in lines:
             self._hang_up(line)

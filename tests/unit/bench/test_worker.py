@@ -54,11 +54,18 @@ def test_all_answers_after_the_warmup_are_counted_and_no_other(
     folded: int, ticks: list[Tick], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker, "FOLDED", folded)
-    monkeypatch.setattr(worker, "TICK_S", 0.7)  # the warm-up ends before the first
+    monkeypatch.setattr(worker, "TICK_S", 0.7)  # the first is that at the end of the warm-up
     done = load(msgspec.structs.replace(PHASE, warmup_s=0.5), [(0, GOOD)] * 4 + [(1.0, GOOD)] * 7)
     assert (done.ops, done.bytes, done.verified) == (7, 7 * SIZE, 11)
     assert sum(count for _, count in done.counts) == sum(count for _, count in done.first_counts) == 7
     assert (ticks[0].ops, ticks[0].bytes) == (4, 4 * SIZE)
+
+
+def test_ticks_bear_the_times_at_which_they_were_due(ticks: list[Tick], monkeypatch: pytest.MonkeyPatch) -> None:
+    """One that is a little late would count for the next second."""
+    monkeypatch.setattr(worker, "TICK_S", 0.125)
+    load(msgspec.structs.replace(PHASE, warmup_s=0.2), [(0.6, GOOD)])
+    assert ticks and [tick.at_s for tick in ticks] == [0.125 * number for number in range(-1, len(ticks) - 1)]
 
 
 def test_half_an_answer_times_out_and_is_no_part_of_what_is_verified(monkeypatch: pytest.MonkeyPatch) -> None:
