@@ -16,6 +16,7 @@ from typing import TypeAlias
 from objstore.engine.known import Known
 from objstore.engine.pages import HEDGE_S, Range, agreed_pages
 from objstore.engine.peers import Peers
+from objstore.engine.still import Still
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError, QuorumLost
 from objstore.model.ids import BucketId, NodeId
@@ -52,6 +53,7 @@ class BucketScan:
         end: bytes = b"",
         expect: int = limits.LIST_PAGE_MAX,
         known: Known | None = None,
+        still: Still | None = None,
     ) -> None:
         partitions = peers.topology.partitions_of(bucket)
         self._peers = peers
@@ -59,6 +61,7 @@ class BucketScan:
         self._range = Range(bucket, space, end, _page_size(expect, self._shards), partitions)
         self._expect = expect
         self._known = known
+        self._still = still
         self._given = 0  # pairs, so far
         self._parts = [_PartitionScan(read, peers, self._range, partition, start) for partition in partitions]
         self._ready: list[Pair] = []
@@ -107,7 +110,7 @@ class BucketScan:
         what = self._range._replace(limit=_page_size(missing if missing > 0 else self._expect, self._shards))
         parts = [part for part in self._parts if part.is_low(what.limit_of(part.partition))]
         starts = {part.partition: part.start for part in parts}
-        pages = await agreed_pages(self._peers, what, starts, deadline, self._known)
+        pages = await agreed_pages(self._peers, what, starts, deadline, self._known, self._still)
         others = []
         for part in parts:
             page = pages.get(part.partition)

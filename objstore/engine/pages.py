@@ -3,7 +3,7 @@
 First by that of the whole partition, which acceptors know without reading a row. Where these differ, because something
 is being written there or was missed, by that of the page; where these differ too, the caller compares whole pages.
 Partitions share nodes, so each node is asked once for all of them. What is known from lists before needs no replica
-that tells it, only the majority that vouches.
+that tells it, only the majority that vouches: by its boards, where it has done so by message a moment ago.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import xxhash
 
 from objstore.engine.known import Known
 from objstore.engine.peers import Peers
+from objstore.engine.still import Reported, Still
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BucketId, NodeId
@@ -53,19 +54,30 @@ class Range(NamedTuple):
 
 
 async def agreed_pages(
-    peers: Peers, what: Range, starts: Starts, deadline: float, memory: Known | None = None
+    peers: Peers, what: Range, starts: Starts, deadline: float, memory: Known | None = None, still: Still | None = None
 ) -> dict[int, Page]:
     """The pages that a majority of their replicas agrees on; of other partitions, none. Never raises for what a node
     does, nor later than the deadline."""
     memory = memory or Known()
     found = {p: memory.find(what.bucket, what.space, p, at, what.end, what.limit_of(p)) for p, at in starts.items()}
     known = {partition: page for partition, page in found.items() if page}
-    pages = await _asked(_Asking(peers, what, starts, known), memory, deadline)
+    is_all = len(known) == len(starts) and not _short(what, known)
+    if is_all and still and still.vouches(what.bucket, what.space, known):
+        return known
+    asking = _Asking(peers, what, starts, known)
+    pages = await _asked(asking, memory, deadline)
+    if still and (reported := asking.reported()):
+        still.keep(what.bucket, what.space, reported)
     if changed := {partition: starts[partition] for partition in known if partition not in pages}:
         for partition in changed:
             memory.forget(what.bucket, what.space, partition)
         pages |= await _asked(_Asking(peers, what, changed, {}), memory, deadline)
     return pages
+
+
+def _short(what: Range, known: Mapping[int, Page]) -> set[int]:
+    """Partitions of which less than a page is known."""
+    return {p for p, page in known.items() if page.more and len(page.names) < what.limit_of(p)}
 
 
 async def _asked(asking: _Asking, memory: Known, deadline: float) -> dict[int, Page]:
@@ -82,9 +94,11 @@ class _Asking:
         self._peers = peers
         self.what = what
         self._salt = xxhash.xxh3_64_intdigest(what.bucket + min(starts.values(), default=b""))
-        self._short = {p for p, page in known.items() if page.more and len(page.names) < what.limit_of(p)}
+        self._short = _short(what, known)
         self.starts = {p: after(known[p]) if p in self._short else start for p, start in starts.items()}
-        self._views = {partition: peers.topology.meta_view(partition) for partition in starts}
+        self._topology, self._began = peers.topology, asyncio.get_running_loop().time()
+        self._views = {partition: self._topology.meta_view(partition) for partition in starts}
+        self._marks: dict[NodeId, int] = {}
         self._known = known
         self._pages = {p: {_MEMORY: known[p]} if p in known else {} for p in starts}
         self._told = {p: [_MEMORY] if p in known and p not in self._short else [] for p in starts}
@@ -113,6 +127,12 @@ class _Asking:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    def reported(self) -> Reported | None:
+        """If every partition of the bucket was as it is known, by one question to each node that read nothing."""
+        if self._short or not self._patient or not len(self.agreed) == len(self._known) == len(self.what.shards):
+            return None
+        return Reported(self._topology, self._began, self._marks, {p: page.whole for p, page in self.agreed.items()})
 
     def _those_that_differ(self) -> Asks:
         """Who does not vouch for what was told, and was not asked of the page itself yet."""
@@ -155,6 +175,7 @@ class _Asking:
         except ObjstoreError:
             return
         assert isinstance(reply, RegPaged) and len(reply.pages) == len(asks), reply
+        self._marks[node] = reply.mark
         for ask, page in zip(asks, reply.pages, strict=True):
             self._pages[ask.partition][node] = page
             if ask.tell:

@@ -20,6 +20,7 @@ from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
 from objstore.engine.peers import Peers, ToldBy
 from objstore.engine.reserving import Reservations
+from objstore.engine.still import Still
 from objstore.engine.turns import Turns
 from objstore.engine.vouching import Vouching
 from objstore.model import limits
@@ -79,6 +80,7 @@ class Registers:
         self._ids_ms = 0
         self._usual_s: dict[type, float] = {ReadRound: 0.0, WriteRound: 0.0, ShortWrite: 0.0}
         self._known = Known(max(BYTES_MAX, room_bytes))  # to lists
+        self._still = Still(peers, boards) if boards is not None else None
         patience_s = partial(self._patience_s, ReadRound)
         self._vouching = Vouching(peers, patience_s, boards, room_bytes) if copying else None
         self._batches = ReadBatches(peers, patience_s)
@@ -169,7 +171,17 @@ class Registers:
     ) -> BucketScan:
         """A cursor over the visible registers with start <= name < end (b"" = no end), in byte order."""
         start, end = start[: limits.SCAN_BOUND_BYTES_MAX], end[: limits.SCAN_BOUND_BYTES_MAX]  # the same names between
-        return BucketScan(self.read, self._peers, bucket, space, start=start, end=end, expect=expect, known=self._known)
+        return BucketScan(
+            self.read,
+            self._peers,
+            bucket,
+            space,
+            start=start,
+            end=end,
+            expect=expect,
+            known=self._known,
+            still=self._still,
+        )
 
     async def scan_all(
         self, bucket: BucketId, space: Space, *, start: bytes = b"", end: bytes = b"", limit: int | None = None

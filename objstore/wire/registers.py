@@ -195,9 +195,10 @@ class Page(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RegPaged(Message, frozen=True):
-    """The pages in the order of the asks."""
+    """The pages in the order of the asks. `mark`: as of which `whole` holds of those that were not to be read."""
 
     pages: list[Page]
+    mark: Count = 0
 
 
 class RegFence(Message, frozen=True):

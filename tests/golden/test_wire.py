@@ -161,7 +161,7 @@ REPLIES: list[Reply] = [
     RegRefused(BALLOT),
     RegStale(9),
     RegScanned([b"name"], BALLOT, [b"listing"], [b"state"], True),
-    RegPaged([Page(BALLOT, [b"name"], [b"listing"], True, BALLOT), Page(BALLOT)]),
+    RegPaged([Page(BALLOT, [b"name"], [b"listing"], True, BALLOT), Page(BALLOT)], 70_000),
     RegPulled([KEY], BALLOT, [b"listing"], [b"state"], [4], False, 9, BALLOT, BALLOT, BALLOT),
     RegLooked([5, 6], [7, 8], BALLOT, [b"state"], ([], [KEY])),
     RegDigested([1, 2], [3, (1 << 64) - 1]),

@@ -288,6 +288,14 @@ CANARIES = (
         "INV-29: a board does not show that a register was changed",
     ),
     Canary(
+        "change that is not on the board of its bucket",
+        "objstore.register.board",
+        (Edit(" = board[slot_of_space(key)] = mark", " = mark"),),
+        "pytest tests/unit/engine/test_still.py",
+        "INV-32: a list does not show what was written through another gateway",
+        limit=1,
+    ),
+    Canary(
         "board of another life",
         "objstore.register.board",
         (Edit(" <= mark <= board[_NOW]", " <= mark"),),
