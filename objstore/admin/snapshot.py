@@ -295,11 +295,13 @@ def _node_reasons(
             text = f"{where} was given up; its data belong to the others until it is back"
             reasons.append(Reason("NODE_OUT", text, f"objstore chaos start {node.name}"))
     gone = [node.name for node in nodes if node.state in ("down", "late") and node.share]
+    up = sum(node.state == "up" and node.share for node in nodes)
+    if up < cluster_map.code.k:  # nobody stands in for those that are out
+        gone = [node.name for node in nodes if node.state != "up" and node.share]
     if len(gone) > cluster_map.code.m and not index_is_lost:
         limit = f"EC {cluster_map.code} survives {cluster_map.code.m}"
         text = f"{' '.join(gone)} do not answer, but {limit}: some requests fail"
         reasons.insert(0, Reason("QUORUM_LOST", text, f"objstore chaos start {gone[0]}"))
-    up = sum(node.state == "up" and node.share for node in nodes)
     if len(gone) <= cluster_map.code.m and up <= cluster_map.code.k:
         needed = f"{up} nodes answer, and a write needs {cluster_map.code.k + 1}"
         text = f"{needed}: reads go on, but only small objects can be written"

@@ -38,7 +38,7 @@ def full_reasons(
             reasons.append(Reason("NODE_FULL", text, "objstore node list"))
         elif lease.level == "near":
             reasons.append(Reason("NODE_NEARFULL", f"{where} is nearly full: {_used(lease)}", "objstore node list"))
-    roomy = sum(node.state in ("up", "late") for node in nodes) - full
+    roomy = sum(n.state in ("up", "late") and n.share and n.level in ("ok", "near") for n in nodes)
     if full and roomy <= code.k:
         text = f"writes are refused: {figures.plural(full, 'node')} take no new data. "
         text += returning(space, now_ms) or "Delete objects, or add nodes"
@@ -114,7 +114,7 @@ def space_left(
 
 
 def _room_left(nodes: Sequence[NodeStatus], leases: Mapping[NodeId, NodeLease], code: ErasureCode) -> SpaceLeft:
-    members = [leases.get(NodeId(node.id)) for node in nodes if node.state not in ("out", "spare")]
+    members = [leases.get(NodeId(node.id)) for node in nodes if node.share and node.state != "out"]
     used = sum(node.used_bytes or 0 for node in nodes)
     shards = sum(lease.used_bytes for node in nodes if (lease := leases.get(NodeId(node.id))))
     raw = sum(node.capacity_bytes for node in nodes if node.state not in ("out", "spare"))

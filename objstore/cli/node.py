@@ -19,7 +19,7 @@ from objstore.cluster import topology
 from objstore.cluster.bootstrap import spares
 from objstore.cluster.topology import Outlook
 from objstore.config.kinds import parse_size
-from objstore.model.cluster import Node
+from objstore.model.cluster import Node, is_at_least
 from objstore.model.errors import InvalidRequest
 from objstore.model.ids import NodeId
 from objstore.model.plan import Add, Change, Drain, Remove, Replace, Resize
@@ -197,7 +197,8 @@ async def _ok_to_stop(access: Access, arguments: argparse.Namespace) -> int:
         else:
             _unplaced(seen, name)  # a spare may be stopped at any time; a wrong name is an error
     seen = await topology.fresh(access.coordinator, seen)
-    reasons = reasons_not_to_stop(seen.map, seen.survey, await answering(access.transport, seen), ids)
+    full = [node for node, lease in seen.leases.items() if is_at_least(lease.level, "full")]
+    reasons = reasons_not_to_stop(seen.map, seen.survey, await answering(access.transport, seen), ids, full)
     names = " ".join(arguments.names)
     if arguments.json:
         print(msgspec.json.encode(Answer(not reasons, arguments.names, reasons)).decode())

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 
 from objstore.model.errors import Corrupt, NotFound
@@ -113,13 +114,14 @@ class Fragments:
         self._store = store
         self._volumes = volumes
         self._page: list[tuple[bytes, int]] = []  # last one first
+        self._end: bytes | None = None  # of the round: ids rise with time, and what comes meanwhile is for the next
 
     def size(self, mode: ScrubMode) -> int:
         return self._volumes.kept_bytes if mode == "full" else self._store.count * BLOCK
 
     async def step(self, at: bytes, mode: ScrubMode) -> Step | None:
-        if not at:  # a round begins, perhaps in the middle of another
-            self._page = []
+        if not at or self._end is None:  # a round begins, perhaps in the middle of another; or goes on after a start
+            self._page, self._end = [], self._behind_all()
         while self._page and self._page[-1][0] <= at:
             self._page.pop()
         if not self._page:
@@ -127,6 +129,8 @@ class Fragments:
             if not self._page:
                 return None
         fragment, length = self._page[-1]
+        if fragment > self._end:
+            return None
         found = ScrubFound()
         try:
             damage = await self._store.inspect(fragment, How(body=mode == "full", fresh=True))
@@ -135,3 +139,8 @@ class Fragments:
         except NotFound:
             pass  # deleted since it was looked up
         return Step(fragment, padded(length) if mode == "full" else BLOCK, found)
+
+    def _behind_all(self) -> bytes:
+        """The first millisecond, as ids begin with it, from which on there is no fragment."""
+        after = self._store.lengths_after
+        return bisect_left(range((1 << 48) - 1), True, key=lambda ms: not after(ms.to_bytes(6), 1)).to_bytes(6)

@@ -61,7 +61,7 @@ def refusals(cluster_map: ClusterMap, changes: Sequence[Change], to: Target, see
             case Remove():
                 found += _removal(cluster_map, change, seen)
     found += _redundancy(changes, seen)
-    found += _room(cluster_map, changes, to, seen)
+    found += _room(cluster_map, to, seen)
     return found
 
 
@@ -134,7 +134,7 @@ def _redundancy(changes: Sequence[Change], seen: Evidence) -> list[Refusal]:
     return [Refusal(f"{text}: wait for repair (objstore watch)", True)]
 
 
-def _room(cluster_map: ClusterMap, changes: Sequence[Change], to: Target, seen: Evidence) -> list[Refusal]:
+def _room(cluster_map: ClusterMap, to: Target, seen: Evidence) -> list[Refusal]:
     """Fewer nodes: enough of them must live. Zones: what survived the loss of one must go on to do so."""
     found = []
     code, current = cluster_map.code, cluster_map.current.layout
@@ -143,12 +143,12 @@ def _room(cluster_map: ClusterMap, changes: Sequence[Change], to: Target, seen: 
     if fewer and live < code.nodes_min:
         text = f"of the nodes that would be left only {live} run, but EC {code} needs {code.nodes_min}"
         found.append(Refusal(f"{text}: start or add nodes first", True))
-    if to.layout is not current and any(isinstance(change, Drain | Remove | Replace) for change in changes):
-        before = quality(current, cluster_map.nodes).data.zone_worst
-        after = quality(to.layout, to.nodes).data.zone_worst
+    if to.layout is not current:
+        both = quality(current, cluster_map.nodes), quality(to.layout, to.nodes)
+        before, after = (max(one.data.zone_worst, one.meta.zone_worst) for one in both)
         if before <= code.m < after:
-            text = f"{after} shards of an object could be in one zone, but EC {code} survives the loss of {code.m}"
-            found.append(Refusal(f"{text}: today's nodes survive the loss of a zone, those left would not", True))
+            text = f"{after} shards or replicas could be in one zone, but EC {code} survives the loss of {code.m}"
+            found.append(Refusal(f"{text}: today's nodes survive the loss of a zone, these would not", True))
     return found
 
 

@@ -14,7 +14,11 @@ from objstore.placement.topology import Topology
 
 
 def reasons_not_to_stop(
-    cluster_map: ClusterMap, survey: Survey | None, answering: Collection[NodeId], stopping: Collection[NodeId]
+    cluster_map: ClusterMap,
+    survey: Survey | None,
+    answering: Collection[NodeId],
+    stopping: Collection[NodeId],
+    full: Collection[NodeId] = (),
 ) -> list[str]:
     """`answering`: members that answer now. [] when every object stays readable and writable."""
     topology, code = Topology(cluster_map), cluster_map.code
@@ -35,6 +39,8 @@ def reasons_not_to_stop(
     placed = [node for node in left if node in cluster_map.newest.layout.nodes]
     if len(placed) <= code.k:
         reasons.append(f"writes would fail: {len(placed)} nodes would be left, and EC {code} needs {code.k + 1}")
+    elif (roomy := sum(node not in full for node in placed)) <= code.k and any(n not in full for n in stopping):
+        reasons.append(f"writes would fail: {roomy} nodes with room would be left, and EC {code} needs {code.k + 1}")
     return reasons
 
 

@@ -122,6 +122,7 @@ class _Placement:
         self._out = view.out
         self._members = members
         self._seed = xxhash.xxh3_64_intdigest(kind)
+        self._minds_zones = kind == b"data"  # owners of metadata must stay what other releases compute
         self._placed = frozenset(view.layout.nodes)
         self._owners: dict[int, Owners] = {}
         self._handoffs: dict[int, Owners] = {}
@@ -144,7 +145,8 @@ class _Placement:
         return tuple(self._layout_nodes[node] for node in self._rows[partition])
 
     def _substituted(self, partition: int) -> Owners:
-        """Out owners are dealt with in the order of `View.out`; each goes to the next node that is not out.
+        """Out owners are dealt with in the order of `View.out`; each goes to the next node that is not out. Of data
+        to the next whose zone then has no more shards than the fullest had, if there is one.
 
         Only nodes of the view's layout stand in: owners follow from the view alone. A member that joins the map
         must not become an owner without a new epoch, or two majorities of one epoch would not meet.
@@ -152,10 +154,18 @@ class _Placement:
         owners = list(self._base(partition))
         lost = [node for node in self._out if node in owners]
         if lost:
-            free = (n for n in self._stand_ins(partition) if n in self._placed and n not in self._out)
-            for node, substitute in zip(lost, free, strict=False):
+            free = [n for n in self._stand_ins(partition) if n in self._placed and n not in self._out]
+            most = max(self._zones(owners).values(), default=0)
+            for node in lost[: len(free)]:
+                used = self._zones([owner for owner in owners if owner != node])
+                fitting = (n for n in free if used[self._members[n].zone] < most)
+                substitute = next(fitting, free[0]) if self._minds_zones else free[0]
+                free.remove(substitute)
                 owners[owners.index(node)] = substitute
         return tuple(owners)
+
+    def _zones(self, nodes: Sequence[NodeId]) -> Counter[str]:
+        return Counter(self._members[node].zone for node in nodes if node in self._members)
 
     def _ordered(self, partition: int) -> Owners:
         owners = self.owners(partition)

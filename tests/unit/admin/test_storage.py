@@ -9,10 +9,10 @@ from objstore.admin.snapshot import Observation, build
 from objstore.admin.status import SpaceLeft, Status
 from objstore.admin.storage import SCRUB_LATE_MS, space_left, usable
 from objstore.admin.text import space_line
-from objstore.model.cluster import ErasureCode, Level, NodeLease
+from objstore.model.cluster import ErasureCode, Layout, Level, NodeLease, View
 from objstore.model.scrubbing import ScrubReport, ScrubRound
 from objstore.model.survey import NodeHoldings, ObjectCounts, Returning
-from tests.unit.admin.test_snapshot import HEALTHY, NOW
+from tests.unit.admin.test_snapshot import HEALTHY, IDS, LAYOUT, NOW, WHOLE, changed, with_map
 
 GIB = 1 << 30
 
@@ -189,3 +189,29 @@ def test_an_old_lease_can_still_be_read() -> None:
     for field in ("level", "room_bytes", "index_used_bytes", "index_size_bytes", "damaged", "damaged_ms", "scrub"):
         del raw[field]
     assert msgspec.convert(raw, NodeLease).scrub.state == "off"
+
+
+def with_drained() -> Observation:
+    """n8 is a member, and has no share."""
+    return with_map(current=View(1, Layout(IDS[:7], LAYOUT.data, LAYOUT.meta)))
+
+
+def test_a_drained_node_does_not_keep_a_cluster_from_being_full() -> None:
+    assert "CLUSTER_FULL" in codes(build(with_leases(with_drained(), count=3, level="full")))
+
+
+def test_the_room_of_a_drained_node_is_none_for_clients() -> None:
+    empty = with_leases(with_drained(), count=8, used_bytes=0, room_bytes=60 * GIB)
+    space = build(empty).space
+    assert space is not None and space.left == 7 * 60 * GIB * 4 // 6
+
+
+def test_reads_do_not_go_on_with_fewer_nodes_than_data_shards() -> None:
+    """Of six nodes one was given up, for which nobody can stand in; then two more die."""
+    assert HEALTHY.cluster_map is not None
+    six = with_map(
+        nodes=HEALTHY.cluster_map.nodes[:6], current=View(1, Layout(IDS[:6], LAYOUT.data, LAYOUT.meta), IDS[:1])
+    )
+    lost = msgspec.structs.replace(WHOLE, objects=ObjectCounts(total=10, unreadable=10), can_lose=0)
+    status = build(changed(six, nodes=HEALTHY.nodes[3:6], survey=lost))
+    assert "reads go on" not in status.summary and "QUORUM_LOST" in codes(status)

@@ -129,3 +129,12 @@ def test_a_command_is_about_the_cluster_that_is_named_most_clearly(monkeypatch: 
     found = which_cluster(named(data="b"))
     assert found.folder is not None and found.folder.path.name == "b"
     assert which_cluster(named(config="a.toml")) == (None, Path("a.toml"))
+
+
+def test_the_secret_of_a_webhook_is_handed_over_too(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file, secret = tmp_path / "cluster.toml", tmp_path / "hook.secret"
+    file.write_text('[notify.audit]\nurl = "https://example.com/hook"\nsecret_file = "hook.secret"\n')
+    secret.write_text("0123456789abcdef")
+    secret.chmod(0o600)
+    assert main(["config", "print", "systemd", "--role", "node", "--config", str(file)]) == 0
+    assert f"LoadCredential=hook.secret:{secret}\n" in capsys.readouterr().out

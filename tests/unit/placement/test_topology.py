@@ -58,17 +58,21 @@ def test_with_nobody_out_the_owners_are_the_rows_of_the_layout() -> None:
 def test_each_out_owner_is_replaced_by_the_first_handoff_that_is_not_out_and_owns_nothing_there(
     case: tuple[list[Node], tuple[NodeId, ...]],
 ) -> None:
-    """The order comes from the topology before anybody was out: a write handed off then must be at home now."""
+    """The order comes from the topology before anybody was out: a write handed off then is at home now, unless its
+    zone would have more shards than any had."""
     nodes, out = case
     before = topology(nodes)
     layout = before.map.current.layout
     after = topology(nodes, out, layout)
+    zones = {node.id: node.zone for node in nodes}
     for p in PARTITIONS:
         expected = base(layout, p)
+        most = max(Counter(zones[owner] for owner in expected).values())
         for gone in (owner for owner in out if owner in expected):
             free = [n for n in before.handoff(p) if n not in out and n not in expected]
+            used = Counter(zones[owner] for owner in expected if owner != gone)
             if free:
-                expected[expected.index(gone)] = free[0]
+                expected[expected.index(gone)] = min(free, key=lambda n: used[zones[n]] >= most)
         assert after.data_owners(p) == tuple(expected)
 
 
@@ -327,3 +331,10 @@ def test_member_outside_the_layout_owns_nothing_even_when_nobody_else_can_stand_
     for p in PARTITIONS:
         assert after.data_owners(p) == before.data_owners(p)
         assert after.meta_owners(p, after.map.current) == before.meta_owners(p, before.map.current)
+
+
+def test_a_node_that_is_out_leaves_its_shards_to_its_own_zone_where_the_others_have_their_limit() -> None:
+    nodes = cluster(12, 3)
+    found = topology(nodes, (nodes[0].id,))
+    worst = [max(Counter(found.node(owner).zone for owner in found.data_owners(p)).values()) for p in PARTITIONS]
+    assert max(worst) == 2
