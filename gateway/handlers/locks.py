@@ -91,5 +91,5 @@ async def put_legal_hold(call: Call) -> web.StreamResponse:
 
 async def _lock(call: Call) -> Lock:
     await _check_lockable(call)
-    info = await call.engine.head_object(call.bucket, call.key, call.version_id)
+    info = await call.access.look_up(call.bucket, call.key, call.version_id)
     return info.lock

@@ -22,7 +22,7 @@ from objstore.model.tagging import BucketTags
 
 async def get_object_tags(call: Call) -> web.StreamResponse:
     try:
-        info = await call.engine.head_object(call.bucket, call.key, call.version_id)
+        info = await call.access.look_up(call.bucket, call.key, call.version_id)
     except IsDeleteMarker as marker:
         raise _no_tags(call, marker) from None
     return xml(tags.document(info.tags), version_headers(info))

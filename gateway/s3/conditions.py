@@ -16,7 +16,7 @@ from gateway.s3.errors import S3Error
 from objstore.engine.types import ALWAYS, WriteCondition
 
 _OF_READS = ("if-match", "if-unmodified-since", "if-none-match", "if-modified-since")
-_TAGS = re.compile(r'\s*(W/)?(?:"([^"]*)"|([^",\s]+))\s*(?:,|$)')
+_TAGS = re.compile(r'(?<![^,])\s*(W/)?(?:"([^"]*)"|([^",\s]+))\s*(?:,|$)')  # begins at entries only: linear
 
 
 class Verdict(Enum):

@@ -96,6 +96,8 @@ def _filtered(node: xml.Node, rule: LifecycleRule) -> LifecycleRule:
 
 
 def _predicates(node: xml.Node, rule: LifecycleRule) -> LifecycleRule:
+    if node.text.strip():
+        raise documents.malformed(f"{node.name} has elements, and no text")
     prefix = documents.child(node, "Prefix")
     above, below = (_size(node, name) for name in _SIZES)
     if above is not None and below is not None and below <= above:
@@ -113,6 +115,7 @@ def _predicates(node: xml.Node, rule: LifecycleRule) -> LifecycleRule:
 
 
 def _prefix(node: xml.Node) -> str:
+    documents.only(node)
     if len(node.text.encode()) > 1024:
         raise S3Error("InvalidRequest", "The maximum size of a prefix is 1024.")
     return node.text

@@ -39,7 +39,8 @@ def describe(
     verdict = check_read(asked, info.etag, info.modified_ms)
     if verdict is not Verdict.PROCEED:
         if verdict is Verdict.NOT_MODIFIED:
-            return 304, headers, None
+            shown = shown_headers(info.headers, asked, query)
+            return 304, headers | {name: shown[name] for name in ("cache-control", "expires") if name in shown}, None
         raise S3Error("PreconditionFailed")
     headers["Accept-Ranges"] = "bytes"
     headers |= shown_headers(info.headers, asked, query)

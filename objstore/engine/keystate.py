@@ -227,7 +227,7 @@ def listing_of(state: KeyState) -> bytes:
 def shown_checksum(version: ObjectVersion) -> str:
     """The algorithm, and the type after a space: what a list shows of a checksum."""
     for name in version.headers:
-        if name.startswith(_CHECKSUM) and name != _CHECKSUM_TYPE:
+        if name.startswith(_CHECKSUM) and name not in (_CHECKSUM_TYPE, _CHECKSUM + "algorithm"):
             kind = version.headers.get(_CHECKSUM_TYPE, "")
             return f"{name.removeprefix(_CHECKSUM).upper()} {kind}".strip()
     return ""

@@ -21,6 +21,7 @@ from objstore.register.change import body_of
 
 READS_AT_ONCE = 64  # keys with several versions
 FEW = 16  # listings decoded beyond those that are missing, as some may be hidden
+_END = "end"  # in a marker: no version of the key follows
 
 
 class Lists:
@@ -84,19 +85,24 @@ class Lists:
             first = max(lead, start if after_version else _after_token(start, lead, cut))
         scan = self._registers.scan(bucket.id, Space.OBJECT, start=first, end=after_prefix(lead), expect=limit + 1)
         page = VersionPage([], [], False)
-        last = ("", "")
+        last: tuple[bytes, list[VersionEntry] | None] = (b"", None)  # key or common prefix that the page ends with
+
+        def cut_off() -> VersionPage:
+            marker = _marker(last[1], page.entries[-1]) if last[1] else ""
+            return VersionPage(page.entries, page.prefixes, limit > 0, last[0].decode(), marker)
+
         while batch := await self._batch(scan, bucket.id, lead, cut):
             for name, versions in batch:
                 if versions is None:
                     if len(page.entries) + len(page.prefixes) >= limit:
-                        return VersionPage(page.entries, page.prefixes, limit > 0, *last)
-                    last = (name.decode(), "")
-                    page.prefixes.append(last[0])
+                        return cut_off()
+                    last = (name, None)
+                    page.prefixes.append(name.decode())
                     continue
                 for entry in _older(versions, after_version) if after_version and name == start else versions:
                     if len(page.entries) + len(page.prefixes) >= limit:
-                        return VersionPage(page.entries, page.prefixes, limit > 0, *last)
-                    last = (entry.key, entry.version_id)
+                        return cut_off()
+                    last = (name, versions)
                     page.entries.append(entry)
         return page
 
@@ -161,15 +167,34 @@ async def _plain(scan: BucketScan, limit: int) -> ObjectPage:
     return ObjectPage(keys, entries, [], False, "")
 
 
+def _marker(versions: list[VersionEntry], last: VersionEntry) -> str:
+    """Of a page that ends with this version of a key: its id. Clients delete what they are shown, so that of the
+    following one is added where the first alone would then lead elsewhere: versions stand in the order of their
+    commits, not always in that of their times, and "null" has no time."""
+    place = versions.index(last)
+    rest = versions[place + 1 :]
+    if _older(versions[:place] + rest, last.version_id) == rest:
+        return last.version_id
+    return f"{last.version_id}.{rest[0].version_id if rest else _END}"
+
+
 def _older(versions: list[VersionEntry], marker: str) -> list[VersionEntry]:
-    """What follows the version that a page ended with. When that one is gone by now: from the first on that is not
-    younger, for ids begin with their time. Where a null version stood nothing tells: rather some twice than never."""
-    for place, version in enumerate(versions):
-        if version.version_id == marker:
-            return versions[place + 1 :]
-    if marker == NULL:
-        return versions
-    return list(dropwhile(lambda version: f"{version.modified_ms:012x}" > marker, versions))
+    """What follows the version that a page ended with. When all that the marker names is gone by now: from the first on
+    that is not younger, for ids begin with their time."""
+    last, _, following = marker.partition(".")
+    ids = [version.version_id for version in versions]
+    if last in ids:
+        return versions[ids.index(last) + 1 :]
+    if following in ids:
+        return versions[ids.index(following) :]
+    bound = following if following and following != NULL else last
+    if following == _END or bound == NULL:
+        return []
+    return list(dropwhile(lambda version: _rank(version) > bound, versions))
+
+
+def _rank(version: VersionEntry) -> str:
+    return f"{version.modified_ms:012x}" if version.version_id == NULL else version.version_id
 
 
 def after_prefix(prefix: bytes) -> bytes:

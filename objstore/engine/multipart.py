@@ -177,7 +177,7 @@ class Multipart:
             name = after_key.encode()
             if after_upload:
                 start = max(lead, upload_name(name, _parse_id(after_upload)) + b"\x00")
-            elif cut and name.endswith(cut) and name.startswith(lead):
+            elif cut and name.startswith(lead) and name[len(lead) :].endswith(cut):
                 start = after_prefix(name)
             else:
                 start = max(lead, name + b"\x01")

@@ -30,6 +30,10 @@ CHUNK = 256 << 10
 _REPEATED = (408, 429, 500, 502, 503, 504)
 
 
+class OriginRefuses(OriginUnavailable):
+    """As of an object under the key of a client, or in an archive."""
+
+
 def new_session() -> aiohttp.ClientSession:
     """With any number of connections: a download keeps one for as long as its client takes, and clients are counted
     where they come in."""
@@ -171,7 +175,7 @@ class OriginClient:
         query: Mapping[str, str],
         headers: Mapping[str, str],
     ) -> aiohttp.ClientResponse:
-        said = ""
+        said, failure = "", OriginUnavailable
         for attempt in range(TRIES):
             if attempt:
                 await asyncio.sleep(PAUSE_S * 2 ** (attempt - 1))
@@ -185,8 +189,9 @@ class OriginClient:
                 return response
             said = await self._complaint(response)
             if response.status not in _REPEATED:
+                failure = OriginRefuses if response.status in (400, 403) else failure
                 break
-        raise OriginUnavailable(
+        raise failure(
             f"the origin {self._name}, from which the bucket is migrated, does not serve {method} {key!r}: {said}"
         )
 

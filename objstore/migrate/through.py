@@ -24,7 +24,7 @@ from objstore.engine.registers import Registers
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ALWAYS, BucketInfo, ObjectInfo, ObjectPage, VersionPage
 from objstore.migrate.answers import Found
-from objstore.migrate.client import OriginClient
+from objstore.migrate.client import OriginClient, OriginRefuses
 from objstore.migrate.copying import Copier
 from objstore.migrate.origins import Origins
 from objstore.migrate.union import UnionRegisters
@@ -172,14 +172,19 @@ class ReadThrough:
         except (AlreadyHere, MigrationOver):
             return
 
-    async def _settle(self, bucket_name: str, key: str) -> None:
-        """Copy the object unless something is known of its key here."""
+    async def _settle(self, bucket_name: str, key: str, *, if_served: bool = False) -> None:
+        """Copy the object unless something is known of its key here. `if_served`: nor if it can never be copied."""
         if self._origins.of(await self._engine.get_bucket(bucket_name, fresh=False)) is None:
             return
         missing = await self._missing(bucket_name, key)
         asked = await self._asked(bucket_name, missing) if missing is not None else None
         if asked is not None:
-            await self._ensure(*asked, key)
+            try:
+                await self._ensure(*asked, key)
+            except OriginRefuses:
+                if not if_served:
+                    raise
+                await asked[1].check_bucket()  # it is this object that is refused, not we
 
     def _origin(self, bucket: BucketInfo) -> Origin:
         known = self._origins.of(bucket)
@@ -191,7 +196,7 @@ class ReadThrough:
 
         async def settled(needs_copy: bool, bucket_name: str, key: str, *rest: Any, **options: Any) -> Any:
             if needs_copy or _keeps_versions(await self._engine.get_bucket(bucket_name, fresh=False)):
-                await self._settle(bucket_name, key)
+                await self._settle(bucket_name, key, if_served=not needs_copy)
             return await work(bucket_name, key, *rest, **options)
 
         def chosen(bucket_name: str, *rest: Any, **options: Any) -> Awaitable[Any]:

@@ -240,6 +240,7 @@ class Compactor:
         while journal.first < min(rewrite.begin, journal.number):
             if journal.size_bytes < rewrite.size_bytes or not self._is_full():
                 return
+            await asyncio.get_running_loop().run_in_executor(None, journal.show_gap)
             await self._commits.submit([journal.first_row(journal.first + 1)])
             await self._drop_before(journal.first + 1)
 

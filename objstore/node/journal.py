@@ -36,6 +36,7 @@ FOLDER = "records"
 TABLE = "journal"
 FILE_BYTES = 64 * MIB  # a file that is longer takes no more batches
 _SUFFIX = ".rec"
+_GAP = 0  # number of an empty file that stands before those that went too early
 _END = b"end"  # row: number of the newest file, bytes of it that count
 _FIRST = b"first"  # row: number of the oldest file
 _INCOMPLETE = b"incomplete"  # row: there while `Journal.incomplete`
@@ -125,6 +126,8 @@ class Journal:
         self.number, self._end = (0, 0) if row is None else _END_ROW.unpack(row)
         self.first = 1 if first is None else _FIRST_ROW.unpack(first)[0]
         present = files_in(self._disk).get(self._node_id, [])
+        if kv.get(TABLE, _INCOMPLETE) is not None:
+            present = [number for number in present if number != _GAP]
         outside = [number for number in present if not self.first <= number <= self.number]
         for number in outside:  # begun and never committed, or compacted and not removed yet
             self._unlink(number)
@@ -134,12 +137,12 @@ class Journal:
                 self._grow_old(number, self._size(number))
         if missing:
             self._lament(f"{len(missing)} of its files are gone")
+        self.may_lead = kv.get(TABLE, _AHEAD) is not None
         records: list[Record] = []
         if self.number in present:
             records = self._reopen()
         else:
             self._end = 0
-        self.may_lead = kv.get(TABLE, _AHEAD) is not None
         if self.number and self._file is None and self.may_lead:
             raise DamagedKV(
                 "the newest file of the record journal is gone or cut, and may have had more in it than the index"
@@ -164,7 +167,7 @@ class Journal:
         try:
             tail, is_clean = self._tail_of(file, size)
         except (Corrupt, OSError) as error:
-            if isinstance(error, OSError) and error.errno != errno.EIO:
+            if isinstance(error, OSError) and (error.errno != errno.EIO or self.may_lead):
                 raise
             self._lament(str(error))
             self._end = size
@@ -282,8 +285,15 @@ class Journal:
     def remove_old(self) -> None:
         """Blocking. Those before the first, oldest first. What fails is made good by the next call, or at a start."""
         for old in [old for old in files_in(self._disk).get(self._node_id, []) if old < self.first]:
+            if old == _GAP and self.incomplete:
+                continue
             with contextlib.suppress(FileNotFoundError):
                 self._unlink(old)
+
+    def show_gap(self) -> None:
+        """Blocking. Before a file goes that is needed: who reads a former life sees only gaps between files."""
+        self._disk.open(self._path(_GAP), create=True)
+        self._disk.sync_dir(FOLDER)
 
     def _grow_old(self, number: int, size: int) -> None:
         self._old[number] = size

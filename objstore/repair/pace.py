@@ -21,6 +21,8 @@ from objstore.wire.messages import FragHead, FragPut, FragRead, FragWrite, NodeS
 
 BURST_S = 0.25  # over which the budget is averaged
 UNLIMITED = 1e9
+OPERATION_S = 5  # of the budget, at most, are read by one operation
+AHEAD_BELOW = 64 * 1024  # of a budget: jobs pay before they begin, as a node drops a stream that pauses for long
 SMALL_WINDOW_BYTES = MIB
 WHOLE_BYTES = SMALL_WINDOW_BYTES // 4  # written: an operation that counts as one among clients; smaller ones as less,
 WEIGHT_MIN = 0.125  # ... down to this: many small ones keep nobody waiting for longer than one large one does
@@ -75,7 +77,8 @@ class Pace:
     def window_bytes(self) -> int:
         """What an operation may read: a client that comes while it goes on waits for most of it."""
         shared = self.budget != "unlimited" and self._throttle.among_clients
-        return SMALL_WINDOW_BYTES if shared else WINDOW_BYTES
+        most = SMALL_WINDOW_BYTES if shared else WINDOW_BYTES
+        return min(most, self.budget * OPERATION_S) if isinstance(self.budget, int) else most
 
     @property
     def why_slow(self) -> str:
@@ -88,8 +91,7 @@ class Pace:
         return Work(self, self._clock, on_written)
 
     async def pay(self, size: int) -> None:
-        """Wait until the budget has so many bytes. For a whole job, before it begins: a node drops a stream that
-        pauses for long."""
+        """Wait until the budget has so many bytes."""
         while isinstance(self._budget, int):
             now, changed = self._clock.monotonic(), self._budget_changed
             self._paid_until = max(now, self._paid_until) + size / self._budget
@@ -152,9 +154,18 @@ class Work:
         self._pace = pace
         self._clock = clock
         self._on_written = on_written
+        self._is_paid = False
+
+    async def begin(self, size: int) -> None:
+        """`size`: of all that it will write."""
+        self._is_paid = isinstance(self._pace.budget, int) and self._pace.budget < AHEAD_BELOW
+        if self._is_paid:
+            await self._pace.pay(size)
 
     @asynccontextmanager
     async def slot(self, size: int) -> AsyncIterator[None]:
+        if size and not self._is_paid:
+            await self._pace.pay(size)
         weight = await self._pace.enter(size)
         began = self._clock.monotonic()
         try:

@@ -169,3 +169,13 @@ def test_a_url_of_the_older_signature_stores_the_type_that_it_signs(world: World
     for headers in ({}, {"Content-Type": ""}):
         assert send(world, "PUT", url, b"<html>", headers) == 200
         assert world.root.head_object(Bucket="mine", Key="k")["ContentType"] == "image/png"
+
+
+def test_the_object_whose_tags_decided_is_the_one_whose_tags_are_shown(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shown = for_all("s3:GetObjectTagging", "Allow", {"StringEquals": {"s3:ExistingObjectTag/kind": "open"}})
+    world.root.put_bucket_policy(Bucket="mine", Policy=policy(shown))
+    write_after_each_look(world, monkeypatch)
+    status, document = world.anonymous("GET", "/mine/a/x?tagging")
+    assert status == 200 and b"secret" not in document

@@ -208,3 +208,18 @@ def test_who_begins_an_upload_is_told_when_it_is_aborted(s3: Any, bucket: str) -
     part = s3.upload_part(**names, PartNumber=1, Body=b"x")
     done = s3.complete_multipart_upload(**names, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]})
     assert expiry_of(done) is not None
+
+
+@pytest.mark.parametrize(
+    "where",
+    [
+        "<Filter>logs/</Filter>",
+        "<Filter><Prefix><Value>logs/</Value></Prefix></Filter>",
+        "<Prefix><Prefix>logs/</Prefix></Prefix>",
+        "<Filter><And>logs/<ObjectSizeGreaterThan>0</ObjectSizeGreaterThan></And></Filter>",
+    ],
+)
+def test_a_filter_that_is_not_understood_does_not_mean_every_object(wire: Wire, bucket: str, where: str) -> None:
+    rule = f"<Rule>{where}<Status>Enabled</Status><Expiration><Days>1</Days></Expiration></Rule>"
+    document = f"<LifecycleConfiguration>{rule}</LifecycleConfiguration>".encode()
+    assert wire.request("PUT", f"/{bucket}?lifecycle", document).code == "MalformedXML"

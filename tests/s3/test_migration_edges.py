@@ -111,3 +111,17 @@ def test_a_bucket_whose_secret_does_not_open_does_not_stop_the_others(moving: Mi
     moving.run(moving.engine.create_bucket("aaa", config=bucketconfig.encoded(bad)))
     moving.run(moving.walker.look(lambda: True))
     assert moving.keys_here() == ["k"]
+
+
+@pytest.mark.parametrize("how", ["put", "delete", "delete null"])
+def test_an_object_that_cannot_be_copied_can_be_replaced_and_deleted(moving: Migration, how: str) -> None:
+    key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+    moving.new.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+    moving.old.put_object(Bucket=BUCKET, Key="k", Body=b"old", **key)
+    moving.begin()
+    if how == "put":
+        moving.new.put_object(Bucket=BUCKET, Key="k", Body=b"new")
+        assert body(moving.new, "k") == b"new"
+    else:
+        moving.new.delete_object(Bucket=BUCKET, Key="k", **({"VersionId": "null"} if how == "delete null" else {}))
+    assert moving.walk().state == "done"

@@ -258,3 +258,18 @@ def test_who_deletes_each_page_of_versions_before_the_next_has_seen_all(
         for entry in page.get("Versions", []):
             s3.delete_object(Bucket=bucket, Key=entry["Key"], VersionId=entry["VersionId"])
     assert [entry["VersionId"] for entry in s3.list_object_versions(Bucket=bucket).get("Versions", [])] == []
+
+
+def test_who_keeps_the_newest_versions_and_deletes_the_rest_page_by_page_keeps_them(s3: Any, bucket: str) -> None:
+    s3.put_object(Bucket=bucket, Key="k", Body=b"before versions")
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    made = [s3.put_object(Bucket=bucket, Key="k", Body=b"a version")["VersionId"] for _ in range(2)]
+    s3.put_object(Bucket=bucket, Key="next", Body=b"x")
+    seen = 0
+    for page in s3.get_paginator("list_object_versions").paginate(Bucket=bucket, PaginationConfig={"PageSize": 3}):
+        for entry in page["Versions"]:
+            seen += entry["Key"] == "k"
+            if entry["Key"] == "k" and seen > 2:
+                s3.delete_object(Bucket=bucket, Key="k", VersionId=entry["VersionId"])
+    left = s3.list_object_versions(Bucket=bucket, Prefix="k").get("Versions", [])
+    assert [entry["VersionId"] for entry in left] == made[::-1]

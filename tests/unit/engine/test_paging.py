@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from objstore.engine import listing
+from objstore.engine import listing, lists
 from objstore.engine.engine import Engine
 from objstore.engine.pages import Range, Starts, agreed_pages
 from objstore.engine.peers import Peers
+from objstore.engine.types import VersionEntry
 from objstore.model.limits import KEY_BYTES_MAX
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -112,3 +116,42 @@ def test_a_prefix_or_a_marker_may_be_longer_than_any_name() -> None:
             assert not (await engine.list_uploads("b", prefix="b" * 3000)).uploads
 
     run(main, 1)
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_who_deletes_each_page_of_versions_sees_all_that_were_written_at_once(seed: int) -> None:
+    """Versions stand in the order of their commits, which is not that of their times."""
+
+    async def main() -> None:
+        async with SimCluster(seed, nodes=6) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b", versioning="Enabled")
+
+            async def write(number: int) -> str:
+                await asyncio.sleep(number / 1000)
+                writer = sim.engines[number % len(sim.engines)]
+                return (await writer.put_object("b", "k", body(b"x"), 1, {})).version_id
+
+            made = await asyncio.gather(*map(write, range(12)))
+            seen: list[str] = []
+            key = version = ""
+            while True:
+                page = await engine.list_versions("b", after_key=key, after_version=version, limit=2)
+                for entry in page.entries:
+                    seen.append(entry.version_id)
+                    await engine.delete_object("b", entry.key, entry.version_id)
+                if not page.truncated:
+                    break
+                key, version = page.next_key, page.next_version
+            assert sorted(seen) == sorted(made)
+
+    run(main, seed)
+
+
+@given(st.permutations(["null", *(f"{ms:012x}7" for ms in range(1, 6))]), st.integers(0, 5), st.sets(st.integers(0, 5)))
+def test_a_marker_leads_to_the_rest_whatever_was_deleted_of_the_versions_before(
+    ids: list[str], place: int, deleted: set[int]
+) -> None:
+    versions = [VersionEntry("k", id, False, False, 0, "", 3 if id == "null" else int(id[:12], 16), "") for id in ids]
+    kept = [version for at, version in enumerate(versions) if at > place or at not in deleted]
+    assert lists._older(kept, lists._marker(versions, versions[place])) == versions[place + 1 :]

@@ -127,3 +127,9 @@ def test_a_condition_of_a_write_that_says_nothing_is_refused_not_ignored(name: s
 )
 def test_if_range(value: str | None, applies: bool) -> None:
     assert range_applies({"if-range": value} if value else {}, "e", MODIFIED_MS) is applies
+
+
+@pytest.mark.parametrize("filler", ["a", " ", ",", ',"'])
+def test_megabytes_of_etags_are_looked_through_once(filler: str) -> None:
+    """Whoever may read an object can send so much; a search from each place would hold the loop for hours."""
+    assert check_read({"if-none-match": "a" + filler * 1_000_000 + '"'}, "e", 0) is Verdict.PROCEED

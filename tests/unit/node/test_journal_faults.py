@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 from random import Random
 
 import pytest
 
-from objstore.model.errors import InsufficientStorage, ObjstoreError, Overloaded
+from objstore.model.errors import Fatal, InsufficientStorage, ObjstoreError, Overloaded
 from objstore.model.limits import KIB, MIB
 from objstore.model.scrubbing import ScrubControl, ScrubFound
 from objstore.node import compaction, journal
@@ -261,5 +262,63 @@ def test_a_bad_sector_in_the_newest_file_keeps_no_node_from_starting(monkeypatch
         assert files_in(rig.disk)[node.id] == [2] and len(told_by_rows(rig)) == 1
         check(rig, node)
         await node.close()
+
+    run_in_virtual_time(main, 1)
+
+
+def test_a_journal_that_is_half_written_again_is_not_taken_for_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    """INV-14: the index may be lost at any step, and recovery warns only of journals with damaged places."""
+    monkeypatch.setattr(compaction, "STEP_BYTES", 16 * KIB)
+    drop = compaction.Compactor._drop_before
+
+    async def main() -> None:
+        rig = Rig()
+        node = await _small_node(rig)
+        for number in range(330):
+            await _accept(node, number, 1, b"d" * 8000)
+        await node.close()
+        rig.disk.unlink(path_of(node.id, 2))
+        seen: list[tuple[int, int]] = []  # registers that it lacks, damaged places
+
+        async def watched(self: compaction.Compactor, number: int) -> None:
+            await drop(self, number)
+            life = life_of(rig, node.id)
+            seen.append((330 - life.registers, life.damage.places))
+
+        monkeypatch.setattr(compaction.Compactor, "_drop_before", watched)
+        node = await _small_node(rig)
+        await asyncio.sleep(10)
+        await level(node)
+        check(rig, node)
+        await node.close()
+        assert [lacks for lacks, places in seen if lacks and not places] == []
+
+    run_in_virtual_time(main, 1)
+
+
+def test_one_read_that_fails_at_a_start_after_a_crash_costs_no_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open()
+        for number in range(3):
+            await _accept(node, number, 1, b"d")
+        rig.crash(Random(1))
+        inode, pread = rig.sim_disk._files[path_of(node.id, files_in(rig.disk)[node.id][-1])], SimFile.pread
+
+        def bad(self: SimFile, length: int, offset: int) -> bytes:
+            if self._inode is inode:
+                monkeypatch.undo()
+                raise OSError(errno.EIO, "Input/output error")
+            return pread(self, length, offset)
+
+        monkeypatch.setattr(SimFile, "pread", bad)
+        before = set(rig.sim_disk._files)
+        with contextlib.suppress(Fatal):
+            await (await rig.open()).close()
+        assert set(rig.sim_disk._files) == before, "the index is marked as lost"
+        again = await rig.open()
+        await level(again)
+        assert again.id == node.id and len(told_by_rows(rig)) == 3
+        await again.close()
 
     run_in_virtual_time(main, 1)

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from objstore.admin.snapshot import _is_stalled
 from objstore.engine.calls import ask
 from objstore.model.clock import Ballot
 from objstore.model.limits import KIB, MIB, PARTITION_BITS
@@ -176,3 +177,18 @@ def test_a_segment_may_fail_for_days() -> None:
         assert bench.dispatcher.failures[segment].attempts == 5001
 
     run(main, 6)
+
+
+def test_a_repair_at_its_budget_is_not_called_stalled() -> None:
+    """A shard takes longer than rates are taken over."""
+
+    async def main() -> None:
+        async with MappedCluster(7, nodes=7) as sim:
+            repaired = await _watched(sim, 2, 16 * MIB, interval_s=2.0, budget=100 * KIB)
+            sim.kill(max(sim.machines, key=lambda one: one.service.stats().fragments if one.service else 0))
+            await repaired.until(lambda s: s.repair.bytes_done > 0)
+            while (survey := await repaired.survey()) is not None and not is_full(survey):
+                assert not _is_stalled(survey.repair, survey.as_of_ms) and survey.repair.bytes_per_s < 200 * KIB
+                await asyncio.sleep(2)
+
+    run(main, 7)

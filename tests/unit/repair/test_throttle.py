@@ -124,7 +124,6 @@ async def _operations(pace: Pace, count: int, size: int, seconds: float) -> tupl
 
     async def one() -> None:
         nonlocal now, most
-        await pace.pay(size)
         async with pace.work(lambda written: None).slot(size):
             now += 1
             most = max(most, now)
