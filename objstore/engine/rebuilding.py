@@ -71,11 +71,6 @@ class Job:
     rebuild: tuple[Placed, ...] = ()
     move: tuple[Moved, ...] = ()
 
-    @property
-    def size(self) -> int:
-        """Bytes that it writes, but for headers and checksums."""
-        return (len(self.rebuild) + len(self.move)) * self.blob.segment_length(self.segment) // self.blob.k
-
     def fragment(self, shard: int) -> FragmentId:
         return FragmentId(self.blob.id, self.segment, shard)
 

@@ -27,6 +27,7 @@ from typing import NamedTuple
 from objstore.model.errors import Corrupt, Fatal
 from objstore.model.limits import MIB
 from objstore.node import journal_format as form
+from objstore.node import salvage
 from objstore.node.journal_format import HEADER_BYTES, Header, Record
 from objstore.ports import KV, NO_ROOM, DamagedKV, Disk, File, Write, padded
 
@@ -167,7 +168,7 @@ class Journal:
         try:
             tail, is_clean = self._tail_of(file, size)
         except (Corrupt, OSError) as error:
-            if isinstance(error, OSError) and (error.errno != errno.EIO or self.may_lead):
+            if isinstance(error, OSError) and not self._gives_up(file, error):
                 raise
             self._lament(str(error))
             self._end = size
@@ -193,6 +194,10 @@ class Journal:
         except Corrupt as error:
             raise Fatal(f"{self._path(self.number)}: {error}. Start the release that wrote it.") from error
         return tail, form.is_zero(file.pread, tail.end, size)
+
+    def _gives_up(self, file: File, error: OSError) -> bool:
+        """Where that costs the index, only for what no further start would read either."""
+        return error.errno == errno.EIO and (not self.may_lead or _has_bad_sector(file))
 
     def _lament(self, why: str) -> None:
         logger.error("The record journal is not complete: %s. It is written again from the index.", why)
@@ -321,6 +326,16 @@ class Journal:
 
     def _path(self, number: int) -> str:
         return path_of(self._node_id, number)
+
+
+def _has_bad_sector(file: File) -> bool:
+    """Reading fails once more, and at a few blocks only. OSError when the disk gives nothing."""
+    try:
+        file.pread(file.size(), 0)
+    except OSError:
+        salvage.reader(file)(file.size(), 0)
+        return True
+    return False
 
 
 def _cut(file: File, start: int, length: int) -> None:

@@ -144,9 +144,9 @@ def _room(cluster_map: ClusterMap, to: Target, seen: Evidence) -> list[Refusal]:
         text = f"of the nodes that would be left only {live} run, but EC {code} needs {code.nodes_min}"
         found.append(Refusal(f"{text}: start or add nodes first", True))
     if to.layout is not current:
-        both = quality(current, cluster_map.nodes), quality(to.layout, to.nodes)
-        before, after = (max(one.data.zone_worst, one.meta.zone_worst) for one in both)
-        if before <= code.m < after:
+        old, new = quality(current, cluster_map.nodes), quality(to.layout, to.nodes)
+        after = max(new.data.zone_worst, new.meta.zone_worst)
+        if any(a.zone_worst <= code.m < b.zone_worst for a, b in ((old.data, new.data), (old.meta, new.meta))):
             text = f"{after} shards or replicas could be in one zone, but EC {code} survives the loss of {code.m}"
             found.append(Refusal(f"{text}: today's nodes survive the loss of a zone, these would not", True))
     return found

@@ -20,7 +20,7 @@ def reasons_not_to_stop(
     stopping: Collection[NodeId],
     full: Collection[NodeId] = (),
 ) -> list[str]:
-    """`answering`: members that answer now. [] when every object stays readable and writable."""
+    """`answering`: members that answer now; `full`: that take no new data. [] when all stays readable and writable."""
     topology, code = Topology(cluster_map), cluster_map.code
     left = [node for node in answering if node not in stopping]
     reasons = []
@@ -37,9 +37,10 @@ def reasons_not_to_stop(
     if lost:
         reasons.append(f"{lost} of {cluster_map.partitions} partitions of the metadata would have no majority")
     placed = [node for node in left if node in cluster_map.newest.layout.nodes]
+    writable = set(cluster_map.newest.layout.nodes).intersection(answering).difference(full)
     if len(placed) <= code.k:
         reasons.append(f"writes would fail: {len(placed)} nodes would be left, and EC {code} needs {code.k + 1}")
-    elif (roomy := sum(node not in full for node in placed)) <= code.k and any(n not in full for n in stopping):
+    elif (roomy := sum(node not in full for node in placed)) <= code.k and not writable.isdisjoint(stopping):
         reasons.append(f"writes would fail: {roomy} nodes with room would be left, and EC {code} needs {code.k + 1}")
     return reasons
 

@@ -335,7 +335,7 @@ class Dispatcher:
     async def _run(self, segment: bytes, running: _Running) -> None:
         job, work = running.job, running.work
         try:
-            await work.begin(job.size)
+            await self._pace.pay(0)  # what earlier jobs owe
             stored = await self._rebuilder.run(job, work.slot, self._pace.window_bytes)
             for one in stored:
                 self._inventory.holdings.note_stored(one.node, job.partition, one.fragment)

@@ -8,6 +8,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from math import inf
 
 from objstore.engine.calls import Calls
 from objstore.engine.rebuilding import WINDOW_BYTES
@@ -22,7 +23,7 @@ from objstore.wire.messages import FragHead, FragPut, FragRead, FragWrite, NodeS
 BURST_S = 0.25  # over which the budget is averaged
 UNLIMITED = 1e9
 OPERATION_S = 5  # of the budget, at most, are read by one operation
-AHEAD_BELOW = 64 * 1024  # of a budget: jobs pay before they begin, as a node drops a stream that pauses for long
+PAUSE_MAX_S = 60.0  # within a job, as a node drops a stream that is silent for long; the next ones wait for the rest
 SMALL_WINDOW_BYTES = MIB
 WHOLE_BYTES = SMALL_WINDOW_BYTES // 4  # written: an operation that counts as one among clients; smaller ones as less,
 WEIGHT_MIN = 0.125  # ... down to this: many small ones keep nobody waiting for longer than one large one does
@@ -90,15 +91,15 @@ class Pace:
     def work(self, on_written: Callable[[int], None]) -> Work:
         return Work(self, self._clock, on_written)
 
-    async def pay(self, size: int) -> None:
-        """Wait until the budget has so many bytes."""
+    async def pay(self, size: int, patience_s: float = inf) -> None:
+        """Wait until the budget has so many bytes, and all that was taken before; or go on in debt."""
         while isinstance(self._budget, int):
             now, changed = self._clock.monotonic(), self._budget_changed
             self._paid_until = max(now, self._paid_until) + size / self._budget
             if (pause := self._paid_until - now - BURST_S) <= 0:
                 return
             try:
-                async with asyncio.timeout(pause):
+                async with asyncio.timeout(min(pause, patience_s)):
                     await changed.wait()
             except TimeoutError:
                 return
@@ -154,18 +155,11 @@ class Work:
         self._pace = pace
         self._clock = clock
         self._on_written = on_written
-        self._is_paid = False
-
-    async def begin(self, size: int) -> None:
-        """`size`: of all that it will write."""
-        self._is_paid = isinstance(self._pace.budget, int) and self._pace.budget < AHEAD_BELOW
-        if self._is_paid:
-            await self._pace.pay(size)
 
     @asynccontextmanager
     async def slot(self, size: int) -> AsyncIterator[None]:
-        if size and not self._is_paid:
-            await self._pace.pay(size)
+        if size:
+            await self._pace.pay(size, PAUSE_MAX_S)
         weight = await self._pace.enter(size)
         began = self._clock.monotonic()
         try:

@@ -13,6 +13,7 @@ from objstore.model.errors import Fatal, InsufficientStorage, ObjstoreError, Ove
 from objstore.model.limits import KIB, MIB
 from objstore.model.scrubbing import ScrubControl, ScrubFound
 from objstore.node import compaction, journal
+from objstore.node.commit import IndexLost
 from objstore.node.journal import files_in, path_of
 from objstore.node.journal_format import encode_value
 from objstore.node.service import NodeService
@@ -320,5 +321,26 @@ def test_one_read_that_fails_at_a_start_after_a_crash_costs_no_index(monkeypatch
         await level(again)
         assert again.id == node.id and len(told_by_rows(rig)) == 3
         await again.close()
+
+    run_in_virtual_time(main, 1)
+
+
+def test_a_sector_that_stays_bad_after_a_crash_is_not_tried_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open()
+        for number in range(3):
+            await _accept(node, number, 1, b"d")
+        rig.crash(Random(1))
+        inode, pread = rig.sim_disk._files[path_of(node.id, 1)], SimFile.pread
+
+        def bad(self: SimFile, length: int, offset: int) -> bytes:
+            if self._inode is inode and offset <= 500_000 < offset + length:
+                raise OSError(errno.EIO, "Input/output error")
+            return pread(self, length, offset)
+
+        monkeypatch.setattr(SimFile, "pread", bad)
+        with pytest.raises(IndexLost):  # the next start is that of a stranger, who saves what can be read
+            await rig.open()
 
     run_in_virtual_time(main, 1)

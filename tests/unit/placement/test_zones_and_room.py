@@ -7,7 +7,7 @@ from objstore.model.plan import Add, Change, Drain
 from objstore.placement.layout import compute_layout
 from objstore.placement.safety import Evidence
 from objstore.placement.stopping import reasons_not_to_stop
-from tests.unit.placement.test_plan import a_map, a_node, ids, judged, leases, of, survey
+from tests.unit.placement.test_plan import a_map, a_node, drained, ids, judged, leases, of, survey
 
 
 def zoned(code: ErasureCode, *sizes: int) -> ClusterMap:
@@ -31,3 +31,14 @@ def test_a_node_without_which_writes_find_no_room_may_not_be_stopped() -> None:
     now, everybody = a_map(), ids(*range(1, 9))
     assert reasons_not_to_stop(now, survey(), everybody, ids(1), full=ids(1, 2, 3)) == []
     assert "writes would fail" in reasons_not_to_stop(now, survey(), everybody, ids(8), full=ids(1, 2, 3))[0]
+
+
+def test_shards_keep_their_zones_also_where_replicas_cannot() -> None:
+    """Five replicas in two zones are three in one, whatever is done."""
+    now = zoned(ErasureCode(2, 2), 4, 2)
+    assert any("in one zone" in why for why in judged(now, [Drain(*of(6))], Evidence(leases(now), survey())))
+
+
+def test_a_drained_node_may_be_stopped_though_the_others_are_full() -> None:
+    now, seen = drained(a_map(), 8), survey()
+    assert reasons_not_to_stop(now, seen, ids(*range(1, 9)), ids(8), full=ids(1, 2, 3)) == []

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import heapq
 import random
+from itertools import pairwise
 
 import msgspec
 import pytest
 
 from objstore.engine.rebuilding import WINDOW_BYTES
 from objstore.model.ids import NodeId
+from objstore.model.limits import KIB, MIB
+from objstore.node.streams import IDLE_S
 from objstore.repair.pace import SMALL_WINDOW_BYTES, WHOLE_BYTES, Pace
 from objstore.repair.throttle import FLOOR, OPEN_FLOOR, WINDOW_MAX, WINDOW_START, Throttle
 from objstore.wire.messages import NodeStatsReply
@@ -246,3 +249,31 @@ def test_operations_are_small_while_clients_are_under_way_unless_the_operator_wa
         assert pace.window_bytes == WINDOW_BYTES
 
     run(main, seed=1)
+
+
+def test_a_budget_that_is_set_meanwhile_lets_no_stream_go_silent() -> None:
+    """Eight jobs rebuild a shard of 16 MiB each under 4+2, as the dispatcher and the rebuilder run them."""
+
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        pace = Pace(StillClock(), "unlimited")
+
+        async def job() -> float:
+            work, times = pace.work(lambda written: None), []
+            await pace.pay(0)
+            piece = pace.window_bytes // 4
+            for _ in range(16 * MIB // piece):
+                async with work.slot(piece):
+                    times.append(loop.time())
+                    await asyncio.sleep(0.1)
+            return max(later - earlier for earlier, later in pairwise(times))
+
+        jobs = asyncio.gather(*(job() for _ in range(8)))
+        await asyncio.sleep(0.05)
+        pace.budget = 100 * KIB
+        assert max(await jobs) < IDLE_S
+        await pace.pay(0)
+        assert loop.time() - began > 7 * 14 * MIB / (100 * KIB), "and later jobs wait for what these took"
+
+    run(main, 1)
