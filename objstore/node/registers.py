@@ -279,7 +279,7 @@ class RegisterStore:
                 pages[i] = self._vouched(ask, now)
             elif pages[i].digest and then is not None and then == now:
                 pages[i] = replace(pages[i], whole=then.digest)
-        return RegPaged(pages, self.changed.mark), b""
+        return RegPaged(pages, 0 if any([ask.read for ask in request.asks]) else self.changed.mark), b""
 
     def _vouched(self, ask: PageAsk, whole: Whole | None) -> Page:
         return Page(b"", whole=whole.digest if whole and ask.tag >= self._fence(ask.partition) else b"")

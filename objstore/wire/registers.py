@@ -195,7 +195,7 @@ class Page(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RegPaged(Message, frozen=True):
-    """The pages in the order of the asks. `mark`: as of which `whole` holds of those that were not to be read."""
+    """The pages in the order of the asks. `mark`: as of which each `whole` holds; 0 if some were to be read."""
 
     pages: list[Page]
     mark: Count = 0
