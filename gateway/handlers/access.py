@@ -65,7 +65,7 @@ class Access:
         self._context: dict[str, tuple[str, ...]] | None = None
         self._said: dict[str, tuple[str, ...]] = {}  # by the body
         self.bucket: BucketInfo | None = None  # that was looked at last, as of the check of this request
-        self._seen: dict[_Name, tuple[ObjectInfo, str]] = {}  # whose ACL allows what no policy does, with which grant
+        self._seen: dict[_Name, str] = {}  # whose ACL allows what no policy does, with which grant
         self._looked: dict[_Name, ObjectInfo | NotFound] = {}  # what was decided on
         self._looking: Callable[[], Awaitable[ObjectInfo]] | None = None
 
@@ -153,7 +153,7 @@ class Access:
             return Decision(allowed="the ACL of the bucket" if listed else "")
         if not acls.permits(info.headers.get(acls.STORED, ""), right.permission, signed=signed):
             return Decision()
-        self._seen[need.bucket, need.key, need.version_id] = info, right.permission
+        self._seen[need.bucket, need.key, need.version_id] = right.permission
         return Decision(allowed="the ACL of the object")
 
     async def look_up(self, bucket: str, key: str, version_id: str | None) -> ObjectInfo:
@@ -179,7 +179,7 @@ class Access:
     def still_granted(self, bucket: str, key: str, version_id: str | None, stored: str) -> bool:
         """Whether what the ACL of the object allowed is allowed by this one, if it was an ACL that did."""
         seen = self._seen.get((bucket, key, version_id))
-        return seen is None or acls.permits(stored, seen[1], signed=self.caller.principal is not None)
+        return seen is None or acls.permits(stored, seen, signed=self.caller.principal is not None)
 
     async def _bucket_policy(self, need: Need) -> tuple[Policy | None, PublicAccessBlock]:
         if need.bucket is None or need.made:

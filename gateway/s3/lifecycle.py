@@ -97,7 +97,7 @@ def _filtered(node: xml.Node, rule: LifecycleRule) -> LifecycleRule:
 
 def _predicates(node: xml.Node, rule: LifecycleRule) -> LifecycleRule:
     if node.text.strip():
-        raise documents.malformed(f"{node.name} has elements, and no text")
+        raise documents.malformed(f"{node.name} takes no text of its own: put a prefix into a Prefix element")
     prefix = documents.child(node, "Prefix")
     above, below = (_size(node, name) for name in _SIZES)
     if above is not None and below is not None and below <= above:

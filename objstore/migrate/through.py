@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar, cast
 
 from objstore.engine.adopting import AlreadyHere, MigrationOver
+from objstore.engine.buckets import ENABLED
 from objstore.engine.engine import Operations
 from objstore.engine.keystate import NULL
 from objstore.engine.lists import Lists
@@ -28,6 +29,7 @@ from objstore.migrate.client import OriginClient, OriginRefuses
 from objstore.migrate.copying import Copier
 from objstore.migrate.origins import Origins
 from objstore.migrate.union import UnionRegisters
+from objstore.model.bucketconfig import migration_of
 from objstore.model.errors import (
     BucketNotEmpty,
     DeletedHere,
@@ -195,14 +197,14 @@ class ReadThrough:
         """`always`: also without a condition and without versioning; of the newest version only."""
 
         async def settled(needs_copy: bool, bucket_name: str, key: str, *rest: Any, **options: Any) -> Any:
-            if needs_copy or _keeps_versions(await self._engine.get_bucket(bucket_name, fresh=False)):
+            if needs_copy or _migrates_versioned(await self._engine.get_bucket(bucket_name, fresh=False)):
                 await self._settle(bucket_name, key, if_served=not needs_copy)
             return await work(bucket_name, key, *rest, **options)
 
         def chosen(bucket_name: str, *rest: Any, **options: Any) -> Awaitable[Any]:
             condition = options.get("condition", ALWAYS)
             needs_copy = always or (condition is not ALWAYS and condition != ALWAYS)
-            if needs_copy or (known := self._engine.peek_bucket(bucket_name)) is None or _keeps_versions(known):
+            if needs_copy or (known := self._engine.peek_bucket(bucket_name)) is None or _migrates_versioned(known):
                 return settled(needs_copy, bucket_name, *rest, **options)
             return work(bucket_name, *rest, **options)
 
@@ -249,5 +251,5 @@ class ReadThrough:
         return await lists.versions(bucket_name, **options)
 
 
-def _keeps_versions(bucket: BucketInfo) -> bool:
-    return bucket.versioning == "Enabled"
+def _migrates_versioned(bucket: BucketInfo) -> bool:
+    return bucket.versioning == ENABLED and bool(migration_of(bucket.config))

@@ -244,20 +244,25 @@ def test_what_a_start_replays_is_durable(is_index_full: bool) -> None:
     run(main())
 
 
+def _spoil_a_sector(rig: Rig, node: NodeService, monkeypatch: pytest.MonkeyPatch) -> None:
+    """For good, among the zeros behind the end of the first file."""
+    inode, pread = rig.sim_disk._files[path_of(node.id, 1)], SimFile.pread
+
+    def bad(self: SimFile, length: int, offset: int) -> bytes:
+        if self._inode is inode and offset <= 500_000 < offset + length:
+            raise OSError(errno.EIO, "Input/output error")
+        return pread(self, length, offset)
+
+    monkeypatch.setattr(SimFile, "pread", bad)
+
+
 def test_a_bad_sector_in_the_newest_file_keeps_no_node_from_starting(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         rig = Rig()
         node = await rig.open()
         await _accept(node, 0, 1, b"d")
         await node.close()
-        inode, pread = rig.sim_disk._files[path_of(node.id, 1)], SimFile.pread
-
-        def bad(self: SimFile, length: int, offset: int) -> bytes:
-            if self._inode is inode and offset <= 500_000 < offset + length:
-                raise OSError(errno.EIO, "Input/output error")
-            return pread(self, length, offset)
-
-        monkeypatch.setattr(SimFile, "pread", bad)
+        _spoil_a_sector(rig, node, monkeypatch)
         node = await rig.open()
         await asyncio.sleep(10)
         assert files_in(rig.disk)[node.id] == [2] and len(told_by_rows(rig)) == 1
@@ -332,14 +337,7 @@ def test_a_sector_that_stays_bad_after_a_crash_is_not_tried_for_ever(monkeypatch
         for number in range(3):
             await _accept(node, number, 1, b"d")
         rig.crash(Random(1))
-        inode, pread = rig.sim_disk._files[path_of(node.id, 1)], SimFile.pread
-
-        def bad(self: SimFile, length: int, offset: int) -> bytes:
-            if self._inode is inode and offset <= 500_000 < offset + length:
-                raise OSError(errno.EIO, "Input/output error")
-            return pread(self, length, offset)
-
-        monkeypatch.setattr(SimFile, "pread", bad)
+        _spoil_a_sector(rig, node, monkeypatch)
         with pytest.raises(IndexLost):  # the next start is that of a stranger, who saves what can be read
             await rig.open()
 
