@@ -12,6 +12,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
+from functools import partial
 from itertools import product
 from math import ceil, inf
 
@@ -179,7 +180,7 @@ class SegmentWriter:
             about=label.about,
         )
         self.shape: SegmentShape = shape_of(self._header)
-        owners, handoff = topology.data_owners(self.partition), topology.handoff(self.partition)
+        owners, handoff = topology.data_owners(self.partition), partial(topology.handoff, self.partition)
         placer = Placer(owners, handoff, peers.takes_data, peers.is_full)
         if placer.owners_usable <= ref.k and sum(map(peers.takes_data, topology.node_ids)) <= ref.k:
             # So many do not die at once: more likely they cannot renew their leases.
@@ -363,8 +364,8 @@ class SegmentWriter:
         """Members that hold no shard of this segment, in handoff order: those with a lease; while there are too few
         shards all of them, since on a machine out of breath a lease ends before its holder does."""
         topology = self._peers.topology
-        holding = {sink.node for shard, sink in enumerate(self._sinks) if shard not in absent}
-        order = (*topology.data_owners(self.partition), *topology.handoff(self.partition))
+        holding = [sink.node for shard, sink in enumerate(self._sinks) if shard not in absent and sink.node]
+        order = (*topology.data_owners(self.partition), *topology.handoff(self.partition, holding))
         everybody = self._is_short(absent)
         peers = self._peers
         free = [

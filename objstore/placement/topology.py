@@ -82,9 +82,13 @@ class Topology:
         `view`: one of the map's; the newest by default."""
         return self._data[view.epoch if view else self.epoch].owners(partition)
 
-    def handoff(self, partition: int) -> Owners:
-        """Every member that owns no data there, in the order in which they stand in for an owner."""
-        return self._data[self.epoch].handoff(partition)
+    def handoff(self, partition: int, beside: Sequence[NodeId] = ()) -> Owners:
+        """Every member that owns no data there, in the order in which they stand in for an owner.
+
+        `beside`: where the other shards of the segment are. Those come first whose zone then has no more shards than
+        the fullest has at home, as they do for an owner that is out."""
+        placement = self._data[self.epoch]
+        return placement.by_zone(partition, placement.handoff(partition), beside)
 
     def meta_owners(self, partition: int, view: View) -> Owners:
         """By slot = replica index; substituted as data owners are."""
@@ -141,6 +145,12 @@ class _Placement:
             known = self._handoffs[partition] = self._ordered(partition)
         return known
 
+    def by_zone(self, partition: int, nodes: Sequence[NodeId], beside: Sequence[NodeId]) -> Owners:
+        """Of `nodes` first those that could be owners, and whose zone has room for a shard more than `beside`."""
+        used, most = self._zones(beside), max(self._zones(self._base(partition)).values(), default=0)
+        able = self._placed.difference(self._out)
+        return tuple(sorted(nodes, key=lambda node: node not in able or used[self._members[node].zone] >= most))
+
     def _base(self, partition: int) -> Owners:
         return tuple(self._layout_nodes[node] for node in self._rows[partition])
 
@@ -155,11 +165,9 @@ class _Placement:
         lost = [node for node in self._out if node in owners]
         if lost:
             free = [n for n in self._stand_ins(partition) if n in self._placed and n not in self._out]
-            most = max(self._zones(owners).values(), default=0)
             for node in lost[: len(free)]:
-                used = self._zones([owner for owner in owners if owner != node])
-                fitting = (n for n in free if used[self._members[n].zone] < most)
-                substitute = next(fitting, free[0]) if self._minds_zones else free[0]
+                others = [owner for owner in owners if owner != node]
+                substitute = (self.by_zone(partition, free, others) if self._minds_zones else free)[0]
                 free.remove(substitute)
                 owners[owners.index(node)] = substitute
         return tuple(owners)

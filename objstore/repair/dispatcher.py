@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from objstore.engine.calls import in_parallel
@@ -290,7 +291,7 @@ class Dispatcher:
         if view is None or blob is None:
             return None
         partition = self._inventory.partition_of(segment)
-        plan = plan_segment(view, lambda: self._inventory.topology.handoff(partition))
+        plan = plan_segment(view, partial(self._inventory.topology.handoff, partition))
         number = int.from_bytes(segment[16:], "big")
         return plan, Job(blob, number, partition, view.holders, plan.rebuild, plan.move)
 

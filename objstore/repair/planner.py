@@ -23,6 +23,8 @@ from typing import NamedTuple
 from objstore.engine.types import Moved, Placed, Trimmed
 from objstore.model.ids import NodeId
 
+Handoff = Callable[[Sequence[NodeId]], Sequence[NodeId]]
+
 
 class SegmentView(NamedTuple):
     k: int
@@ -46,8 +48,9 @@ class SegmentPlan(NamedTuple):
     hopeless: bool = False  # fewer than k shards are readable: nothing can be rebuilt
 
 
-def plan_segment(view: SegmentView, handoff: Callable[[], Sequence[NodeId]]) -> SegmentPlan:
-    """`handoff()`: the stand-ins of this partition in order; called only when needed."""
+def plan_segment(view: SegmentView, handoff: Handoff) -> SegmentPlan:
+    """`handoff(beside)`: the stand-ins of this partition in order, for a shard beside those on these nodes; called
+    only when needed."""
     shards = range(len(view.home))
     missing = [shard for shard in shards if not view.holders.get(shard)]
     wanted = _moves(view)
@@ -112,14 +115,14 @@ def _place(
     shard: int,
     taken: Collection[NodeId],
     leaving: Collection[NodeId],
-    handoff: Callable[[], Sequence[NodeId]],
+    handoff: Handoff,
 ) -> NodeId | None:
     home = view.home[shard]
     able = set(view.live).difference(view.closed)
     if home in able and (home not in taken or home in leaving):
         return home
     reserved = {node for other, node in enumerate(view.home) if not view.holders.get(other) and node in able}
-    for node in handoff():
+    for node in handoff(list(reserved.union(taken).difference(leaving))):
         if node in able and node not in taken and node not in reserved:
             return node
     spare = (node for node in view.home if node in able and node not in taken and node not in reserved)

@@ -1,3 +1,5 @@
+from collections.abc import Sequence
+
 from objstore.engine.placing import Placer
 from objstore.model.errors import InsufficientStorage, QuorumLost
 from objstore.model.ids import NodeId
@@ -8,22 +10,22 @@ def nodes(text: str) -> list[NodeId]:
 
 
 def test_owners_take_their_own_shards() -> None:
-    placer = Placer(nodes("a b c"), nodes("d e"), lambda _: True)
+    placer = Placer(nodes("a b c"), lambda _: nodes("d e"), lambda _: True)
     assert [placer.first(i) for i in range(3)] == ["a", "b", "c"]
 
 
 def test_first_live_handoff_stands_in_for_a_dead_owner() -> None:
-    placer = Placer(nodes("a b c"), nodes("d e f"), lambda node: node not in "bd")
+    placer = Placer(nodes("a b c"), lambda _: nodes("d e f"), lambda node: node not in "bd")
     assert [placer.first(i) for i in range(3)] == ["a", "e", "c"]
 
 
 def test_no_node_gets_two_shards() -> None:
-    placer = Placer(nodes("a b c"), nodes("d"), lambda node: node not in "ab")
+    placer = Placer(nodes("a b c"), lambda _: nodes("d"), lambda node: node not in "ab")
     assert sorted(str(placer.first(i)) for i in range(3)) == ["None", "c", "d"]
 
 
 def test_failed_node_is_never_given_again() -> None:
-    placer = Placer(nodes("a b"), nodes("c d"), lambda _: True)
+    placer = Placer(nodes("a b"), lambda _: nodes("c d"), lambda _: True)
     assert placer.first(0) == "a"
     assert placer.after_failure(NodeId("a")) == "c"
     assert placer.after_failure(NodeId("c")) == "d"
@@ -31,7 +33,20 @@ def test_failed_node_is_never_given_again() -> None:
 
 
 def test_when_no_node_is_left_it_is_said_whether_that_is_for_lack_of_room() -> None:
-    placer = Placer(nodes("a b"), nodes("c"), lambda node: node == "a", lambda node: node == "c")
+    placer = Placer(nodes("a b"), lambda _: nodes("c"), lambda node: node == "a", lambda node: node == "c")
     assert placer.first(1) is None
     assert isinstance(placer.why_none(), InsufficientStorage) and "1 nodes are full" in str(placer.why_none())
-    assert isinstance(Placer(nodes("a b"), nodes("c"), lambda node: node == "a").why_none(), QuorumLost)
+    assert isinstance(Placer(nodes("a b"), lambda _: nodes("c"), lambda node: node == "a").why_none(), QuorumLost)
+
+
+def test_a_stand_in_is_chosen_beside_where_the_other_shards_are_by_then() -> None:
+    asked: list[str] = []
+
+    def handoff(beside: Sequence[NodeId]) -> list[NodeId]:
+        asked.append("".join(beside))
+        return nodes("d e f")
+
+    placer = Placer(nodes("a b c"), handoff, lambda node: node != "a")
+    assert [placer.first(i) for i in range(3)] == ["d", "b", "c"]
+    assert placer.after_failure(NodeId("b")) == "e" and placer.after_failure(NodeId("d")) == "f"
+    assert asked == ["bc", "dc", "ec"]

@@ -7,11 +7,13 @@ import gc
 import random
 import weakref
 from array import array
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from objstore.codec.windows import Outgoing
 from objstore.engine import writing
@@ -22,6 +24,7 @@ from objstore.model.limits import MIB
 from objstore.model.manifest import BlobRef
 from objstore.node.service import _Handler
 from objstore.node.streams import IDLE_S
+from objstore.placement.topology import Topology
 from objstore.ports import Buffer, Payload
 from objstore.wire.messages import FragCommit, FragLocate, FragLocated, FragPut, FragWrite, Reply
 from tests.sim.cluster import SimCluster
@@ -67,6 +70,34 @@ def test_no_node_has_two_shards_of_a_segment_when_it_is_acknowledged(left: int, 
                     found = await shards_of(engine.peers, blob, segment)
                     assert all(len(shards) <= 1 for shards in found.values()), found
                     assert len({shard for shards in found.values() for shard in shards}) > DATA
+
+    run(main, 3)
+
+
+@pytest.mark.parametrize("size", [300_000, 9_000_000])
+@pytest.mark.parametrize("wait_s", [0.0, 6.0])
+def test_what_is_handed_off_survives_the_loss_of_a_zone_and_lies_where_it_will_be_at_home(
+    size: int, wait_s: float
+) -> None:
+    async def main() -> None:
+        async with SimCluster(3, nodes=9, zones=3, repairer_count=1) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b")
+            sim.loop.kill("repairer1")
+            now = engine.peers.topology
+            [dead] = [node.id for node in now.map.nodes if node.name == sim.machines[0].name]
+            later = Topology(replace(now.map, current=replace(now.map.current, out=(dead,))))
+            sim.kill(sim.machines[0])
+            await asyncio.sleep(wait_s)  # it is known to be down, or not yet
+            handed_off = 0
+            for number in range(10):
+                [blob] = (await engine.put_object("b", f"k{number}", body(bytes(size)), size, {})).blobs
+                partition = now.partition_of_blob(blob.id, 0)
+                found = {node: shards for node, shards in (await shards_of(engine.peers, blob, 0)).items() if shards}
+                assert Counter(now.node(node).zone for node in found) == {"z1": 2, "z2": 2, "z3": 2}
+                assert found == {node: [shard] for shard, node in enumerate(later.data_owners(partition))}
+                handed_off += dead in now.data_owners(partition)
+            assert handed_off
 
     run(main, 3)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -31,7 +33,7 @@ def plan(
     held_by = {shard: ids(nodes) for shard, nodes in holders.items()}
     last_seen = {shard: NodeId(node) for shard, node in (held or {}).items()}
     view = SegmentView(4, ids(HOME), held_by, ids(live), ids(late), last_seen, ids(out), ids(full), ids(closed))
-    return plan_segment(view, lambda: ids(HANDOFF))
+    return plan_segment(view, lambda _: ids(HANDOFF))
 
 
 def at_home(*missing: int) -> dict[int, str]:
@@ -186,3 +188,15 @@ def test_the_agenda_does_not_grow_with_changes() -> None:
         agenda.push(segment(1), turn % 5)
     assert len(agenda._heap) < 2000
     assert agenda.pop() == segment(1) and agenda.pop() is None
+
+
+def test_a_stand_in_is_chosen_beside_where_the_other_shards_are_or_will_be() -> None:
+    asked: list[str] = []
+
+    def handoff(beside: Sequence[NodeId]) -> list[NodeId]:
+        asked.append("".join(sorted(beside)))
+        return ids(HANDOFF)
+
+    holders = {shard: ids(nodes) for shard, nodes in at_home(1, 2).items()}
+    found = plan_segment(SegmentView(4, ids(HOME), holders, ids("ACDEFGHIJ")), handoff)
+    assert found.rebuild == (Placed(1, NodeId("G")), Placed(2, NodeId("C"))) and asked == ["ACDEF"]
