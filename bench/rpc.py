@@ -70,7 +70,7 @@ async def rate(call: Callable[[], Awaitable[object]], in_flight: int, seconds: f
 
     async def worker() -> None:
         nonlocal done
-        while time.perf_counter() < end:
+        while time.perf_counter() < end or not done:  # the time can be over before the first has had its turn
             await call()
             done += 1
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import json
 from pathlib import Path
 
 import pytest
+
+from bench import rpc
 
 SHORT = ["--seconds", "0.01"]
 BENCHES = {
@@ -44,6 +47,10 @@ def test_a_bench_says_each_figure_beside_its_limit(name: str, capsys: pytest.Cap
     assert found["title"] and len(found["figures"]) >= 2
     for figure in found["figures"]:
         assert figure["value"] > 0 and figure["unit"] and figure["limit"] and figure["ratio"] > 0, figure
+
+
+def test_calls_are_measured_though_the_time_is_over_before_the_first_is_made() -> None:
+    assert asyncio.run(rpc.rate(lambda: asyncio.sleep(0), 4, 0.0)) > 0
 
 
 def test_figures_are_shown_in_columns(capsys: pytest.CaptureFixture[str]) -> None:
