@@ -2,9 +2,9 @@
 
 A view keeps two things apart. Its layout says who should own a partition (the base owners). Its `out` nodes are
 gone for now; in each row an out owner is substituted by the first node in handoff order that is not out and owns
-nothing there. The handoff order of a partition depends on the base owners alone, not on who is out. So a fragment
-handed off while its owner was merely down is at home once the owner is declared out, and an owner that comes back
-finds its old slots.
+nothing there; for data by the first whose zone has room, if any has. The handoff order of a partition depends on the
+base owners alone, not on who is out, and writers choose from it by the same rule. So a fragment handed off while its
+owner was merely down is at home once the owner is declared out, and an owner that comes back finds its old slots.
 
 A Topology is immutable and cheap to build: owners and orders are computed when first asked for, per partition, and
 kept. Nothing here knows which nodes are alive: who wants only live ones filters.

@@ -122,7 +122,9 @@ def _place(
     if home in able and (home not in taken or home in leaving):
         return home
     reserved = {node for other, node in enumerate(view.home) if not view.holders.get(other) and node in able}
-    for node in handoff(list(reserved.union(taken).difference(leaving))):
+    coming = [moved.target for moved in _moves(view) if moved.source in leaving]
+    coming += [node for other, node in view.held_by_silent.items() if other != shard and not view.holders.get(other)]
+    for node in handoff(list(reserved.union(taken).difference(leaving).union(coming))):
         if node in able and node not in taken and node not in reserved:
             return node
     spare = (node for node in view.home if node in able and node not in taken and node not in reserved)

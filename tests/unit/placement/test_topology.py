@@ -58,7 +58,7 @@ def test_with_nobody_out_the_owners_are_the_rows_of_the_layout() -> None:
 def test_each_out_owner_is_replaced_by_the_first_handoff_that_is_not_out_and_owns_nothing_there(
     case: tuple[list[Node], tuple[NodeId, ...]],
 ) -> None:
-    """The order comes from the topology before anybody was out: a write handed off then is at home now, unless its
+    """The order comes from the topology before anybody was out: its first is the substitute, unless that one's
     zone would have more shards than any had."""
     nodes, out = case
     before = topology(nodes)

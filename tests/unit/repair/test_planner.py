@@ -190,13 +190,23 @@ def test_the_agenda_does_not_grow_with_changes() -> None:
     assert agenda.pop() == segment(1) and agenda.pop() is None
 
 
-def test_a_stand_in_is_chosen_beside_where_the_other_shards_are_or_will_be() -> None:
+@pytest.mark.parametrize(
+    ("holders", "live", "held", "rebuilt"),
+    [
+        (at_home(1, 2), "ACDEFGHIJ", {}, "GC"),  # the other is rebuilt at home
+        (at_home(1) | {2: "J"}, "ACDEFGHIJ", {}, "G"),  # it moves home
+        (at_home(1, 2), "ADEFGHIJ", {2: NodeId("C")}, "G"),  # it is waited for
+    ],
+)
+def test_a_stand_in_is_chosen_beside_where_the_other_shards_are_or_will_be(
+    holders: dict[int, str], live: str, held: dict[int, NodeId], rebuilt: str
+) -> None:
     asked: list[str] = []
 
     def handoff(beside: Sequence[NodeId]) -> list[NodeId]:
         asked.append("".join(sorted(beside)))
         return ids(HANDOFF)
 
-    holders = {shard: ids(nodes) for shard, nodes in at_home(1, 2).items()}
-    found = plan_segment(SegmentView(4, ids(HOME), holders, ids("ACDEFGHIJ")), handoff)
-    assert found.rebuild == (Placed(1, NodeId("G")), Placed(2, NodeId("C"))) and asked == ["ACDEF"]
+    held_by = {shard: ids(nodes) for shard, nodes in holders.items()}
+    found = plan_segment(SegmentView(4, ids(HOME), held_by, ids(live), list(held.values()), held), handoff)
+    assert found.rebuild == tuple(map(Placed, (1, 2), ids(rebuilt))) and asked == ["ACDEF"]
