@@ -25,7 +25,7 @@ from gateway.s3.listing import (
     encode_token,
 )
 from gateway.s3.owners import Owner
-from gateway.s3.target import percent_encode
+from gateway.s3.target import percent_encode, percent_encode_paths
 from gateway.s3.xml import document, element, escape, escape_all, representable
 from objstore.engine.types import BucketInfo, ObjectPage, PartPage, UploadPage, VersionEntry, VersionPage
 
@@ -122,7 +122,7 @@ def list_objects(bucket: str, params: ObjectsParams, page: ObjectPage, owner: Ow
     head += _encoding(url) + element("IsTruncated", page.truncated)
     with_owner = _owner(owner) if params.version == 1 or params.fetch_owner else ""
     tail = f"</Size>{with_owner}{_STORAGE_CLASS}</Contents>"
-    keys = [_in_url(key) for key in page.keys] if url else escape_all(page.keys)
+    keys = percent_encode_paths(page.keys) if url else escape_all(page.keys)
     etags = escape_all([entry.etag for entry in page.entries])
     seconds = [entry.modified_ms // 1000 for entry in page.entries]
     dates = {second: f"</Key><LastModified>{_iso_second(second)}</LastModified><ETag>&quot;" for second in set(seconds)}

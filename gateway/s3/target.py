@@ -17,6 +17,7 @@ from gateway.s3.errors import S3Error
 _BAD_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _UNRESERVED = re.compile(r"[A-Za-z0-9._~-]*")
 _UNRESERVED_OR_SLASH = re.compile(r"[A-Za-z0-9._~/-]*")
+_UNRESERVED_OR_SLASH_BYTES = bytes(code for code in range(128) if _UNRESERVED_OR_SLASH.fullmatch(chr(code)))
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")  # token, RFC 9110 section 5.6.2
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _MEMO = lru_cache(maxsize=1024)  # of the same few words that signatures bring with each request
@@ -111,6 +112,14 @@ def percent_encode(text: str, *, keep: str = "") -> str:
     if plain.fullmatch(text):
         return text
     return _quote(text, safe=keep) if len(text) <= _MEMO_CHARS_MAX else quote(text, safe=keep)
+
+
+def percent_encode_paths(texts: list[str]) -> list[str]:
+    """`percent_encode` of each, slashes kept. A list has a thousand, and mostly none with something to encode."""
+    joined = "".join(texts)
+    if joined.isascii() and not joined.encode().translate(None, _UNRESERVED_OR_SLASH_BYTES):
+        return texts
+    return [percent_encode(text, keep="/") for text in texts]
 
 
 def canonical_query(pairs: Iterable[tuple[str, str]]) -> str:

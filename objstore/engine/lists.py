@@ -159,8 +159,11 @@ async def _plain(scan: BucketScan, limit: int) -> ObjectPage:
             some = batch[at : at + limit - len(keys) + FEW]  # one beyond the page tells that it is truncated
             at += len(some)
             shown = decode_entries([listing for _, listing in some])
-            keys += [name.decode() for (name, _), entry in zip(some, shown, strict=True) if not entry.hidden]
-            entries += [entry for entry in shown if not entry.hidden]
+            if any([entry.hidden for entry in shown]):
+                some = [pair for pair, entry in zip(some, shown, strict=True) if not entry.hidden]
+                shown = [entry for entry in shown if not entry.hidden]
+            keys += [name.decode() for name, _ in some]
+            entries += shown
             if len(keys) > limit:
                 del keys[limit:], entries[limit:]
                 return ObjectPage(keys, entries, [], limit > 0, keys[-1] if keys else "")

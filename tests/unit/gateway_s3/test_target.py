@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+from urllib.parse import quote
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gateway.s3.errors import S3Error
-from gateway.s3.target import Query, collect_headers, effective_headers, parse_target, percent_decode, percent_encode
+from gateway.s3.target import (
+    Query,
+    collect_headers,
+    effective_headers,
+    parse_target,
+    percent_decode,
+    percent_encode,
+    percent_encode_paths,
+)
 
 DOMAIN = "s3.example.test"
 TEXT = st.text(st.characters(codec="utf-8"), min_size=1, max_size=30)
@@ -117,3 +127,9 @@ def test_a_parameter_that_no_header_could_be_is_refused(field: str) -> None:
     with pytest.raises(S3Error) as caught:
         effective_headers({}, Query.parse(field))
     assert caught.value.code == "InvalidArgument"
+
+
+def test_many_paths_are_encoded_as_each_alone_whichever_character_one_of_them_has() -> None:
+    for code in (*range(256), 0x20AC, 0x1F600):
+        texts = ["a/b", f"x{chr(code)}y", ""]
+        assert percent_encode_paths(texts) == [quote(text, safe="/") for text in texts]
