@@ -8,6 +8,7 @@ machine costs a fifth less.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 GRID_S = 0.25  # moments are multiples of this
 
@@ -22,3 +23,10 @@ def length(now: float, seconds: float) -> float:
 async def pause(seconds: float) -> None:
     """As long as that, give or take half a step of the grid, which is never more than a quarter of it."""
     await asyncio.sleep(length(asyncio.get_running_loop().time(), seconds))
+
+
+async def pause_until(event: asyncio.Event, seconds: float) -> None:
+    """As `pause`, and no longer than until it is set."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(length(asyncio.get_running_loop().time(), seconds)):
+            await event.wait()

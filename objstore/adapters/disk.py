@@ -13,6 +13,7 @@ import contextlib
 import ctypes
 import errno
 import fcntl
+import logging
 import os
 from collections.abc import Callable, Sequence
 from functools import cache
@@ -208,8 +209,6 @@ class LocalFile:
 @cache
 def _say_not_direct(why: str) -> None:
     """Once for each reason."""
-    import logging  # not at the top: `objstore status` starts without it
-
     text = (
         "The system refuses O_DIRECT (%s): large fragments go through the page cache, as safely but for more CPU. "
         "To avoid it, keep the data folder on ext4 or XFS, with /proc mounted and open files to spare."

@@ -68,6 +68,7 @@ class LmdbKV:
 
     def __init__(self, path: str | os.PathLike[str], tables: Sequence[str], map_size: int | None = None) -> None:
         self.path = os.path.abspath(path)
+        self._usage = -1, 0  # as of which commit, and bytes
         try:
             make_folder(self.path)
             self._env = lmdb.open(
@@ -103,11 +104,14 @@ class LmdbKV:
 
     def near(self, table: str, key: bytes) -> Rows:
         try:
-            with self._env.begin(db=self._table(table)) as reader, reader.cursor() as cursor:
-                if not cursor.set_range(_checked(key)):
-                    return [cursor.item()] if cursor.last() else []
-                row = cursor.item()
-                return [row] if row[0] == key or not cursor.prev() else [cursor.item(), row]
+            with self._env.begin(self._table(table)) as reader:
+                if (value := reader.get(_checked(key))) is not None:
+                    return [(key, value)]
+                with reader.cursor() as cursor:
+                    if not cursor.set_range(key):
+                        return [cursor.item()] if cursor.last() else []
+                    row = cursor.item()
+                    return [cursor.item(), row] if cursor.prev() else [row]
         except lmdb.Error as error:
             raise _as_os_error(error) from error
 
@@ -170,12 +174,13 @@ class LmdbKV:
         """Pages of the tables; those that are free again do not count, though the file keeps them."""
         try:
             with self._env.begin() as reader:
-                stats = [reader.stat(table) for table in self._tables.values()]
-            size = int(self._env.info()["map_size"])
+                commit, used = self._usage
+                if commit != reader.id():
+                    used = sum([_bytes_of(reader.stat(table)) for table in self._tables.values()])
+                    self._usage = reader.id(), used
+            return used, int(self._env.info()["map_size"])
         except lmdb.Error as error:
             raise _as_os_error(error) from error
-        pages = (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
-        return sum(pages) * int(stats[0]["psize"]) if stats else 0, size
 
     def walk(self) -> None:
         """Read every page in use, those of LMDB's list of free pages too, which no row shows and every commit needs:
@@ -203,6 +208,10 @@ class LmdbKV:
             return self._tables[name]
         except KeyError:
             raise ValueError(f"there is no table {name!r}") from None
+
+
+def _bytes_of(stat: Any) -> int:
+    return int((stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]) * stat["psize"])
 
 
 def _checked(key: bytes) -> bytes:

@@ -80,8 +80,18 @@ class CoordinatorService:
             self._kv.close()
 
     def begin(self, request: msg.Request, payload: bytes | memoryview) -> tuple[msg.Reply, Buffer] | None:
-        """Heartbeats: most of what is asked, and they never wait for a slow disk."""
-        return (self._keep_alive(request.lease), b"") if isinstance(request, msg.CoKeepAlive) else None
+        """Heartbeats, which never wait for a slow disk; and reads, unless a lease has to be ended first."""
+        if isinstance(request, msg.CoKeepAlive):
+            return self._keep_alive(request.lease), b""
+        if isinstance(request, msg.CoGet | msg.CoRange) and not self._is_any_over(self._clock.monotonic()):
+            return self._read(request), b""
+        return None
+
+    def _read(self, request: msg.CoGet | msg.CoRange) -> msg.Reply:
+        if isinstance(request, msg.CoRange):
+            return _entries(self._store.range(request.prefix), self._store.revision)
+        found = self._store.get(request.key)
+        return _entries([found] if found else [], self._store.revision)
 
     def _keep_alive(self, lease: int) -> msg.Reply:
         self._excuse()
@@ -91,13 +101,9 @@ class CoordinatorService:
         now = self._clock.monotonic()
         self._excuse()
         match request:
-            case msg.CoGet(key):
+            case msg.CoGet() | msg.CoRange():
                 await self._expire(now)
-                found = self._store.get(key)
-                reply: msg.Reply = _entries([found] if found else [], self._store.revision)
-            case msg.CoRange(prefix):
-                await self._expire(now)
-                reply = _entries(self._store.range(prefix), self._store.revision)
+                reply = self._read(request)
             case msg.CoWatch(prefix, after, timeout_s):
                 await self._expire(now)
                 reply = await self._watch(prefix, after, timeout_s)
@@ -229,9 +235,12 @@ class CoordinatorService:
             self._store.postpone(late_s + STALLED_S)
             self._wakes_at = math.inf
 
-    async def _expire(self, now: float) -> None:
+    def _is_any_over(self, now: float) -> bool:
         due = self._store.next_expiry()
-        if due is not None and due <= now:
+        return due is not None and due <= now
+
+    async def _expire(self, now: float) -> None:
+        if self._is_any_over(now):
             async with self._lock:
                 await self._expire_locked(now)
 

@@ -17,13 +17,11 @@ from __future__ import annotations
 
 import fcntl
 import os
-import secrets
 import sys
 from pathlib import Path
 
 import msgspec
 
-from objstore.adapters.disk import make_folder, sync_folder
 from objstore.model.errors import ConfigError, Unavailable
 
 POINTER_VARIABLE = "OBJSTORE_DATA"
@@ -101,6 +99,8 @@ class Folder:
         self._lock = self.path / "lock"
 
     def create(self) -> None:
+        from objstore.adapters.disk import make_folder  # not at the top: who only reads starts sooner
+
         try:
             for path in (self.path, self.commands, self.logs, self.path / "data"):
                 make_folder(str(path), 0o700)
@@ -167,6 +167,10 @@ class Folder:
 
 def write_private(path: Path, data: bytes, *, durable: bool = True) -> None:
     """Replace the file whole; only its owner can read it."""
+    import secrets
+
+    from objstore.adapters.disk import sync_folder
+
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:

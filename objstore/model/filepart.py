@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import errno
-from dataclasses import dataclass
 from typing import Protocol
+
+import msgspec
 
 
 class _File(Protocol):
@@ -19,8 +20,7 @@ class _File(Protocol):
     def send(self, socket: int, length: int, offset: int) -> int: ...
 
 
-@dataclass(frozen=True, slots=True)
-class FilePart:
+class FilePart(msgspec.Struct, frozen=True):
     """The bytes are those of the moment at which they are sent: for what has checksums that the receiver compares."""
 
     file: _File

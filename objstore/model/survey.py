@@ -5,8 +5,6 @@ whichever process it asks. It says nothing of who is alive: leases do. All numbe
 does not answer holds nothing. The next leader takes an unfinished repair over from here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

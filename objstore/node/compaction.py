@@ -13,7 +13,6 @@ for two journals: old files go as the new ones grow, and for so long what they h
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -28,6 +27,7 @@ from objstore.node.index import rows_of
 from objstore.node.journal import Journal
 from objstore.node.journal_format import Damage, Drop, Fence, Value
 from objstore.ports import KV
+from objstore.pulse import pause_until
 from objstore.register.acceptor import NONE
 
 logger = logging.getLogger(__name__)
@@ -111,9 +111,7 @@ class Compactor:
                     await self._compact()
             except (OSError, ObjstoreError) as error:
                 logger.warning("The record journal cannot be compacted now: %s", error)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(PAUSE_S):
-                    await self._stopping.wait()
+            await pause_until(self._stopping, PAUSE_S)
 
     async def _compact(self) -> None:
         """Get rid of the oldest file, or of all when records are missing. After a failure, again: it goes on."""

@@ -30,7 +30,8 @@ REST_PER_ROUND = 100.0  # times what the round took: a node that holds little is
 MARGIN = 1.2  # a round that must not take longer than CYCLE_S aims at less
 SAVE_S = 30.0
 RETRY_S = 1.0
-LOOK_S = 1.0  # while it rests: how often it looks whether it should go on
+LOOK_S = 1.0  # while it is paused: how often it looks whether it should go on
+RESTING_LOOK_S = 10.0  # ... and between two rounds
 NAP_S = 0.05  # it does not sleep for less
 BUSY_NAP_S = 0.25
 CALLED_S = 0.15  # for so long a call means clients: gateways that read the board call only now and then
@@ -146,7 +147,7 @@ class Scrub:
             await self._save()
         elif not self._place.started_ms:
             if not is_due(self._place, now_ms):
-                await self._rest(LOOK_S)
+                await self._rest(RESTING_LOOK_S)
                 return
             self._place = begun(self._place, now_ms, "full", 0)
             await self._save()

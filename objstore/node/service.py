@@ -217,7 +217,6 @@ class NodeService:
         self._demand = parts.demand
         self._quick = self._quick_handlers(parts)
         self._handlers: dict[type, _Handler] = {
-            msg.Ping: self._ping,
             msg.RegRead: registers.read_later,
             msg.RegScan: registers.scan,
             msg.RegPages: registers.pages,
@@ -241,7 +240,6 @@ class NodeService:
             msg.FragVerify: fragments.verify,
             msg.FragDelete: fragments.delete,
             msg.FragErase: fragments.delete,
-            msg.NodeStats: self._node_stats,
             msg.MapRead: self._map_read,
         }
         self._compactor = parts.compactor
@@ -254,6 +252,8 @@ class NodeService:
     def _quick_handlers(self, parts: Parts) -> dict[type, _Quick]:
         registers = parts.registers
         return {
+            msg.Ping: self._ping,
+            msg.NodeStats: self._node_stats,
             msg.RegRead: registers.read,
             msg.RegReads: partial(read_many, registers.read),
             msg.RegPrepare: registers.prepare,
@@ -421,10 +421,10 @@ class NodeService:
         await self._compactor.close()
         await self._commits.close()
 
-    async def _ping(self, request: msg.Ping, payload: Buffer) -> tuple[Reply, Buffer]:
+    def _ping(self, request: msg.Ping, payload: Buffer) -> tuple[Reply, Buffer]:
         return Pong(self.name, "node", self.id, self._clock.wall_ms(), self.coordinator_away_ms()), b""
 
-    async def _node_stats(self, request: msg.NodeStats, payload: Buffer) -> tuple[Reply, Buffer]:
+    def _node_stats(self, request: msg.NodeStats, payload: Buffer) -> tuple[Reply, Buffer]:
         return self.stats(changes=request.changes), b""
 
     async def _map_read(self, request: msg.MapRead, payload: Buffer) -> tuple[Reply, Buffer]:

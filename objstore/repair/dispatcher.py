@@ -25,6 +25,7 @@ from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.survey import Kind
 from objstore.ports import Clock, Random
+from objstore.pulse import pause_until
 from objstore.repair.inventory import Inventory
 from objstore.repair.pace import Pace, Work
 from objstore.repair.planner import SegmentPlan, plan_segment
@@ -200,11 +201,7 @@ class Dispatcher:
                 if not self.paused:
                     await self._fill(group)
                 rests = not (self._running or self._inventory.flaws)
-                try:
-                    async with asyncio.timeout(RESTING_TICK_S if rests else TICK_S):
-                        await self._wake.wait()
-                except TimeoutError:
-                    pass
+                await pause_until(self._wake, RESTING_TICK_S if rests else TICK_S)
 
     async def _look_again(self) -> None:
         """Bring back what was parked when nodes or layout have changed, and failures whose pause is over."""

@@ -25,6 +25,7 @@ from objstore.model.cluster import ClusterMap, decode_identity, decode_map, enco
 from objstore.model.errors import ObjstoreError
 from objstore.notify.sender import Sender
 from objstore.ports import Clock, Random, Transport
+from objstore.pulse import pause
 from objstore.repair.remembering import put_back
 from objstore.repair.settings import RepairSettings
 from objstore.repair.term import Office, Term
@@ -97,7 +98,7 @@ class Repairer:
                     log.warning("repair starts over: %s", "; ".join(map(str, group.exceptions)))
                 except* Exception:
                     log.exception("repair failed and starts over")
-            await asyncio.sleep(self._settings.interval_s)
+            await pause(self._settings.interval_s)
             if has_led:
                 self._free()  # not before: the loop holds what has just ended for a moment
 

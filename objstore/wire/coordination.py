@@ -1,7 +1,5 @@
 """Messages to and from the coordinator (objstore/cluster)."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, field

@@ -2,6 +2,8 @@
 
 Encoded by msgspec as tagged arrays: fields may be added at the end with a default, never reordered. Ballots
 travel packed (16 bytes). `tag` is the layout tag of the proposer (objstore/register).
+
+Modules of messages do not postpone their annotations: msgspec would compile each of them at every start.
 """
 
 from __future__ import annotations

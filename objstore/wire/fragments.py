@@ -1,7 +1,5 @@
 """Messages to and from the fragment store of a node (objstore/node/fragments.py)."""
 
-from __future__ import annotations
-
 import struct
 from typing import Annotated, Final, TypeAlias
 

@@ -28,7 +28,6 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from objstore.model import limits
-from objstore.model.buffers import fresh_buffer
 from objstore.model.errors import InvalidRequest, WireError
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
@@ -162,7 +161,7 @@ class FrameReader:
             if end > self._end:
                 self._needed = end - start
                 if self._needed > BUFFER_BYTES:
-                    content = memoryview(fresh_buffer(body_length + payload_length))  # seen only when it is full
+                    content = _unfilled(body_length + payload_length)
                     self._begin_large(_Large(kind, id, body_length, seed, checksum, content))
                     return
                 continue
@@ -195,6 +194,13 @@ class FrameReader:
         self._large = large
         self._start = self._end = 0
         self._needed = HEADER_BYTES
+
+
+def _unfilled(length: int) -> memoryview:
+    """For a frame, which is seen only when it is full."""
+    from objstore.model.buffers import fresh_buffer  # not at the top: `objstore status` starts without ctypes
+
+    return memoryview(fresh_buffer(length))
 
 
 def _whole(large: _Large) -> Frame:

@@ -3,8 +3,6 @@
 Here: those that do not belong to one service alone, and all of them together. How they are encoded: `wire/fields.py`.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 import msgspec

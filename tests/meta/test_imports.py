@@ -77,6 +77,7 @@ def _loaded_by(code: str) -> set[str]:
 def test_status_starts_without_the_heavy_modules() -> None:
     loaded = _loaded_by("import objstore.cli.main, objstore.cli.status")
     assert not loaded & {"asyncio", "aiohttp", "rich", "tomllib", "uvloop", "lmdb", "zfec", "ssl", "logging"}
+    assert not loaded & {"ctypes", "secrets"}
 
 
 def test_the_pytest_plugin_loads_nothing_until_a_fixture_is_used() -> None:
