@@ -28,8 +28,12 @@ from gateway.s3.owners import Owner
 from gateway.s3.target import percent_encode, percent_encode_paths
 from gateway.s3.xml import document, element, escape, escape_all, representable
 from objstore.engine.types import BucketInfo, ObjectPage, PartPage, UploadPage, VersionEntry, VersionPage
+from objstore.model.records import ListEntry
 
 _STORAGE_CLASS = "<StorageClass>STANDARD</StorageClass>"
+# Dates are put together from these and their day: a `datetime` for each key would be half the cost of a list.
+_SECONDS = tuple(f"{second:02}" for second in range(60))
+_MINUTES = tuple(f"{hour:02}:{minute:02}:" for hour in range(24) for minute in range(60))
 _XSI = "http://www.w3.org/2001/XMLSchema-instance"
 
 
@@ -53,9 +57,9 @@ def http_date(ms: int) -> str:
     return _http_date(ms // 1000)
 
 
-@lru_cache(4096)
-def _http_date(seconds: int) -> str:
-    return format_datetime(datetime.fromtimestamp(seconds, UTC), usegmt=True)
+@lru_cache(256)  # for now, and for what is asked for all the time
+def _http_date(second: int) -> str:
+    return f"{_http_day(second // 86400)}{_MINUTES[second // 60 % 1440]}{_SECONDS[second % 60]} GMT"
 
 
 def iso_date(ms: int) -> str:
@@ -63,9 +67,18 @@ def iso_date(ms: int) -> str:
     return _iso_second(ms // 1000)
 
 
-@lru_cache(maxsize=4096)
 def _iso_second(second: int) -> str:
-    return datetime.fromtimestamp(second, UTC).isoformat()[:19] + ".000Z"
+    return f"{_iso_day(second // 86400)}{_MINUTES[second // 60 % 1440]}{_SECONDS[second % 60]}.000Z"
+
+
+@lru_cache(4096)
+def _http_day(day: int) -> str:
+    return format_datetime(datetime.fromtimestamp(86400 * day, UTC))[:17]
+
+
+@lru_cache(4096)
+def _iso_day(day: int) -> str:
+    return datetime.fromtimestamp(86400 * day, UTC).isoformat()[:11]
 
 
 def list_buckets(buckets: Sequence[BucketInfo], token: str, params: BucketsParams, owner: Owner, region: str) -> bytes:
@@ -121,17 +134,28 @@ def list_objects(bucket: str, params: ObjectsParams, page: ObjectPage, owner: Ow
         head += names("Delimiter", params.delimiter)
     head += _encoding(url) + element("IsTruncated", page.truncated)
     with_owner = _owner(owner) if params.version == 1 or params.fetch_owner else ""
-    tail = f"</Size>{with_owner}{_STORAGE_CLASS}</Contents>"
     keys = percent_encode_paths(page.keys) if url else escape_all(page.keys)
-    etags = escape_all([entry.etag for entry in page.entries])
-    seconds = [entry.modified_ms // 1000 for entry in page.entries]
+    return document(
+        "ListBucketResult", head, _contents(keys, page.entries, with_owner), _prefixes(names, page.prefixes)
+    )
+
+
+def _contents(keys: Sequence[str], entries: Sequence[ListEntry], owner: str) -> str:
+    """Column by column: no string is made for an entry, and nothing that many have in common is made for each."""
+    if not keys:
+        return ""
+    seconds, extras = [entry.modified_ms // 1000 for entry in entries], [entry.extra for entry in entries]
     dates = {second: f"</Key><LastModified>{_iso_second(second)}</LastModified><ETag>&quot;" for second in set(seconds)}
-    kinds = {extra: f"&quot;</ETag>{_checksum_kind(extra)}<Size>" for extra in {entry.extra for entry in page.entries}}
-    contents = [  # one string per entry, and nothing in it that many have in common is made for each
-        f"<Contents><Key>{key}{dates[second]}{etag}{kinds[entry.extra]}{entry.size}{tail}"
-        for key, second, etag, entry in zip(keys, seconds, etags, page.entries, strict=True)
-    ]
-    return document("ListBucketResult", head, *contents, _prefixes(names, page.prefixes))
+    kinds = {extra: f"&quot;</ETag>{_checksum_kind(extra)}<Size>" for extra in set(extras)}
+    begin, end = "<Contents><Key>", f"</Size>{owner}{_STORAGE_CLASS}</Contents>"
+    pieces = [end + begin] * (6 * len(keys) + 1)
+    pieces[0], pieces[-1] = begin, end
+    pieces[1::6] = keys
+    pieces[2::6] = map(dates.__getitem__, seconds)
+    pieces[3::6] = escape_all([entry.etag for entry in entries])
+    pieces[4::6] = map(kinds.__getitem__, extras)
+    pieces[5::6] = [f"{entry.size}" for entry in entries]
+    return "".join(pieces)
 
 
 def list_versions(bucket: str, params: VersionsParams, page: VersionPage, owner: Owner) -> bytes:
@@ -147,17 +171,20 @@ def list_versions(bucket: str, params: VersionsParams, page: VersionPage, owner:
     if params.delimiter:
         head += names("Delimiter", params.delimiter)
     head += _encoding(url) + element("IsTruncated", page.truncated)
-    entries = "".join(_version(entry, names, owner) for entry in page.entries)
+    owned = _owner(owner)
+    entries = "".join([_version(entry, names, owned) for entry in page.entries])
     return document("ListVersionsResult", head + entries + _prefixes(names, page.prefixes))
 
 
-def _version(entry: VersionEntry, names: Callable[[str, str], str], owner: Owner) -> str:
-    text = names("Key", entry.key) + element("VersionId", entry.version_id) + element("IsLatest", entry.latest)
-    text += element("LastModified", iso_date(entry.modified_ms))
+def _version(entry: VersionEntry, names: Callable[[str, str], str], owner: str) -> str:
+    text = (
+        f"{names('Key', entry.key)}<VersionId>{entry.version_id}</VersionId>{element('IsLatest', entry.latest)}"
+        f"<LastModified>{iso_date(entry.modified_ms)}</LastModified>"
+    )
     if entry.marker:
-        return f"<DeleteMarker>{text}{_owner(owner)}</DeleteMarker>"
-    text += element("ETag", f'"{entry.etag}"') + _checksum_kind(entry.extra) + element("Size", entry.size)
-    return f"<Version>{text}{_owner(owner)}{_STORAGE_CLASS}</Version>"
+        return f"<DeleteMarker>{text}{owner}</DeleteMarker>"
+    text += f"<ETag>&quot;{escape(entry.etag)}&quot;</ETag>{_checksum_kind(entry.extra)}<Size>{entry.size}</Size>"
+    return f"<Version>{text}{owner}{_STORAGE_CLASS}</Version>"
 
 
 @lru_cache(maxsize=64)

@@ -13,7 +13,7 @@ from typing import TypeAlias
 from objstore.model.ids import BucketId
 from objstore.model.limits import MIB, SCAN_BOUND_BYTES_MAX
 from objstore.model.records import Space
-from objstore.register.scan import after
+from objstore.register.scan import FLAT, Rollup, after
 from objstore.wire.messages import Page
 
 BYTES_MAX = 32 * MIB  # some 150,000 keys, unless whoever makes it has more to spare
@@ -21,44 +21,62 @@ _ROW_BYTES = 100  # of the objects that hold a name and its listing, or the two 
 _PARTITION_BYTES = 600  # ... and a partition of which nothing is known
 _LAST = b"\xff" * (SCAN_BOUND_BYTES_MAX + 1)  # above every name
 
-_Key: TypeAlias = tuple[BucketId, Space, int]
+_Key: TypeAlias = tuple[BucketId, Space, int, Rollup]
 
 
 class Known:
-    """One per process. Partitions used last are kept."""
+    """One per process. Partitions used last are kept, for each `Rollup` apart: its pages lack names."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._partitions: dict[_Key, _Partition] = {}  # those used last come last
         self._bytes = 0
 
-    def find(self, bucket: BucketId, space: Space, partition: int, start: bytes, end: bytes, limit: int) -> Page | None:
+    def find(
+        self,
+        bucket: BucketId,
+        space: Space,
+        partition: int,
+        start: bytes,
+        end: bytes,
+        limit: int,
+        rollup: Rollup = FLAT,
+    ) -> Page | None:
         """The first names from `start` below `end`, as far as they are known: fewer than `limit`, or some more.
         `whole` is the digest that has to hold still."""
-        key = bucket, space, partition
+        if rollup.prefix_of(start):
+            return None  # its witness may lie before (INV-33)
+        key = bucket, space, partition, rollup
         held = self._partitions.pop(key, None)
         if held is None:
             return None
         self._partitions[key] = held
         return held.find(start, end or _LAST, limit)
 
-    def forget(self, bucket: BucketId, space: Space, partition: int) -> None:
+    def forget(self, bucket: BucketId, space: Space, partition: int, rollup: Rollup) -> None:
         """It has changed."""
-        held = self._partitions.pop((bucket, space, partition), None)
+        held = self._partitions.pop((bucket, space, partition, rollup), None)
         self._bytes -= held.bytes if held else 0
 
     def add(
-        self, bucket: BucketId, space: Space, end: bytes, starts: Mapping[int, bytes], pages: Mapping[int, Page]
+        self,
+        bucket: BucketId,
+        space: Space,
+        end: bytes,
+        starts: Mapping[int, bytes],
+        pages: Mapping[int, Page],
+        rollup: Rollup = FLAT,
     ) -> None:
         """Pages just read. Of a partition that changes from one list to the next nothing is kept."""
         for partition, page in pages.items():
             if not page.whole:
                 continue
-            key = bucket, space, partition
+            key = bucket, space, partition, rollup
             held = self._partitions.pop(key, None)
             self._bytes -= held.bytes if held else 0
             if held is None or held.whole != page.whole:
                 held = _Partition(page.whole)
+                held.bytes += len(rollup.delimiter)
             else:
                 held.add(starts[partition], after(page) or end or _LAST, page)
             self._bytes += held.bytes

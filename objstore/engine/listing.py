@@ -1,7 +1,7 @@
 """Ordered scans of a bucket: a merge of its metadata partitions, each a merge over a majority of its replicas.
 
 The cost of a page follows its length, not the size of bucket or cluster: every partition keeps its names in
-byte order and is read in pages as the merge consumes them. Common prefixes are jumped over, not read through.
+byte order and is read in pages as the merge consumes them. Common prefixes are jumped over, by the nodes already.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from objstore.model.errors import ObjstoreError, QuorumLost
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space, Value
 from objstore.register.quorum import QuorumTracker, majority_first, members
-from objstore.register.scan import after, merge
+from objstore.register.scan import FLAT, Rollup, after, merge
 from objstore.wire.messages import RegScan, RegScanned, RegStale
 
 READS_AT_ONCE = 64  # disputed names read at the same time
@@ -52,13 +52,14 @@ class BucketScan:
         start: bytes = b"",
         end: bytes = b"",
         expect: int = limits.LIST_PAGE_MAX,
+        rollup: Rollup = FLAT,
         known: Known | None = None,
         still: Still | None = None,
     ) -> None:
         partitions = peers.topology.partitions_of(bucket)
         self._peers = peers
         self._shards = sum(partitions.values())
-        self._range = Range(bucket, space, end, _page_size(expect, self._shards), partitions)
+        self._range = Range(bucket, space, end, _page_size(expect, self._shards), partitions, rollup)
         self._expect = expect
         self._known = known
         self._still = still
@@ -85,8 +86,9 @@ class BucketScan:
     def skip_to(self, name: bytes) -> None:
         """Go on at the first name >= `name`."""
         self._at = bisect_left(self._ready, (name,), self._at)
-        for part in self._parts:
-            part.skip_to(name)
+        if self._at == len(self._ready):  # else all that the partitions still have lies behind it
+            for part in self._parts:
+                part.skip_to(name)
 
     async def _merge(self) -> list[Pair]:
         """The names below all that is not read yet, once there are any; [] at the end."""

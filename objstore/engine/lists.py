@@ -18,6 +18,7 @@ from objstore.model import limits
 from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, RegisterKey, Space, decode, decode_entries
 from objstore.register.change import body_of
+from objstore.register.scan import FLAT, Rollup
 
 READS_AT_ONCE = 64  # keys with several versions
 FEW = 16  # listings decoded beyond those that are missing, as some may be hidden
@@ -39,12 +40,14 @@ class Lists:
         limit: int = limits.LIST_PAGE_MAX,
     ) -> ObjectPage:
         bucket = await self._buckets.get(bucket_name, fresh=True)
-        lead, cut, start = prefix.encode(), delimiter.encode(), after.encode()
-        first = max(lead, _after_token(start, lead, cut)) if start else lead
+        lead, start, rollup = prefix.encode(), after.encode(), _rollup(prefix, delimiter)
+        first = max(lead, _after_token(start, lead, rollup)) if start else lead
         page = ObjectPage([], [], [], False, "")
         last = ""
-        scan = self._registers.scan(bucket.id, Space.OBJECT, start=first, end=after_prefix(lead), expect=limit + 1)
-        if not cut:
+        scan = self._registers.scan(
+            bucket.id, Space.OBJECT, start=first, end=after_prefix(lead), expect=limit + 1, rollup=rollup
+        )
+        if not delimiter:
             return await _plain(scan, limit)
         while (pair := await scan.next()) is not None:
             name, listing = pair
@@ -53,9 +56,7 @@ class Lists:
                 continue
             if len(page.keys) + len(page.prefixes) >= limit:
                 return ObjectPage(page.keys, page.entries, page.prefixes, limit > 0, last)
-            at = name.find(cut, len(lead))
-            if at >= 0:
-                common = name[: at + len(cut)]
+            if common := rollup.prefix_of(name):
                 last = common.decode()
                 page.prefixes.append(last)
                 scan.skip_to(after_prefix(common))
@@ -79,11 +80,13 @@ class Lists:
 
         after_key alone: keys above it; with after_version: also the older versions of that key."""
         bucket = await self._buckets.get(bucket_name, fresh=True)
-        lead, cut, start = prefix.encode(), delimiter.encode(), after_key.encode()
+        lead, start, rollup = prefix.encode(), after_key.encode(), _rollup(prefix, delimiter)
         first = lead
         if start:
-            first = max(lead, start if after_version else _after_token(start, lead, cut))
-        scan = self._registers.scan(bucket.id, Space.OBJECT, start=first, end=after_prefix(lead), expect=limit + 1)
+            first = max(lead, start if after_version else _after_token(start, lead, rollup))
+        scan = self._registers.scan(
+            bucket.id, Space.OBJECT, start=first, end=after_prefix(lead), expect=limit + 1, rollup=rollup
+        )
         page = VersionPage([], [], False)
         last: tuple[bytes, list[VersionEntry] | None] = (b"", None)  # key or common prefix that the page ends with
 
@@ -91,7 +94,7 @@ class Lists:
             marker = _marker(last[1], page.entries[-1]) if last[1] else ""
             return VersionPage(page.entries, page.prefixes, limit > 0, last[0].decode(), marker)
 
-        while batch := await self._batch(scan, bucket.id, lead, cut):
+        while batch := await self._batch(scan, bucket.id, rollup):
             for name, versions in batch:
                 if versions is None:
                     if len(page.entries) + len(page.prefixes) >= limit:
@@ -107,32 +110,24 @@ class Lists:
         return page
 
     async def _batch(
-        self, scan: BucketScan, bucket: BucketId, lead: bytes, cut: bytes
+        self, scan: BucketScan, bucket: BucketId, rollup: Rollup
     ) -> list[tuple[bytes, list[VersionEntry] | None]]:
         """The next keys with their versions, and common prefixes (None); [] at the end."""
-        found: list[tuple[bytes, bytes | None]] = []
+        found: dict[bytes, list[VersionEntry] | None] = {}
         while len(found) < READS_AT_ONCE and (pair := await scan.next()) is not None:
             name, listing = pair
-            at = name.find(cut, len(lead)) if cut else -1
-            if at < 0:
-                found.append((name, listing))
-                continue
-            common = name[: at + len(cut)]
-            found.append((common, None))
-            scan.skip_to(after_prefix(common))
-        versions = await asyncio.gather(
-            *(self._versions_of(bucket, name, listing) for name, listing in found if listing)
-        )
-        known = iter(versions)
-        return [(name, next(known) if listing else None) for name, listing in found]
+            if common := rollup.prefix_of(name):
+                found[common] = None
+                scan.skip_to(after_prefix(common))
+            else:
+                found[name] = _only_version(name, decode(listing, ListEntry))
+        unread = [name for name, versions in found.items() if versions == []]
+        read = await asyncio.gather(*[self._versions_of(bucket, name) for name in unread])
+        found.update(zip(unread, read, strict=True))
+        return list(found.items())
 
-    async def _versions_of(self, bucket: BucketId, name: bytes, listing: bytes) -> list[VersionEntry]:
-        entry = decode(listing, ListEntry)
+    async def _versions_of(self, bucket: BucketId, name: bytes) -> list[VersionEntry]:
         key = name.decode()
-        if entry.versions == 1:
-            shown = entry.version.hex() or NULL
-            one = (entry.size, entry.etag, entry.modified_ms, entry.extra)
-            return [VersionEntry(key, shown, True, entry.hidden, *one)]
         state = state_of(body_of(await self._registers.read(RegisterKey(bucket, Space.OBJECT, name))))
         return [
             VersionEntry(
@@ -147,6 +142,18 @@ class Lists:
             )
             for place, version in enumerate(state.versions)
         ]
+
+
+def _rollup(prefix: str, delimiter: str) -> Rollup:
+    return Rollup(delimiter.encode(), len(prefix.encode())) if delimiter else FLAT
+
+
+def _only_version(name: bytes, entry: ListEntry) -> list[VersionEntry]:
+    """[]: its register has to be read."""
+    if entry.versions != 1:
+        return []
+    one = (entry.size, entry.etag, entry.modified_ms, entry.extra)
+    return [VersionEntry(name.decode(), entry.version.hex() or NULL, True, entry.hidden, *one)]
 
 
 async def _plain(scan: BucketScan, limit: int) -> ObjectPage:
@@ -207,10 +214,8 @@ def after_prefix(prefix: bytes) -> bytes:
     return stripped[:-1] + bytes((stripped[-1] + 1,)) if stripped else b""
 
 
-def _after_token(start: bytes, lead: bytes, cut: bytes) -> bytes:
+def _after_token(start: bytes, lead: bytes, rollup: Rollup) -> bytes:
     """Where a page begins that follows `start`, which may be a key or a common prefix already shown."""
-    if cut and start.startswith(lead):
-        at = start.find(cut, len(lead))
-        if at >= 0 and at + len(cut) == len(start):
-            return after_prefix(start)
+    if start.startswith(lead) and rollup.prefix_of(start) == start:
+        return after_prefix(start)
     return start + b"\x00"

@@ -24,7 +24,7 @@ from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import Space
 from objstore.placement.topology import MetaView
 from objstore.register.quorum import QuorumTracker, Sets, majority_of, members
-from objstore.register.scan import after, agreed, vouches
+from objstore.register.scan import FLAT, Rollup, after, agreed, vouches
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages
 
 HEDGE_S = 0.1
@@ -48,6 +48,7 @@ class Range(NamedTuple):
     end: bytes  # b"" = no end
     limit: int  # names of one page, for each shard of the bucket in its partition
     shards: Mapping[int, int] = {}  # by partition; else one
+    rollup: Rollup = FLAT
 
     def limit_of(self, partition: int) -> int:
         return min(self.limit * self.shards.get(partition, 1), limits.SCAN_RECORDS_MAX)
@@ -59,7 +60,10 @@ async def agreed_pages(
     """The pages that a majority of their replicas agrees on; of other partitions, none. Never raises for what a node
     does, nor later than the deadline."""
     memory = memory or Known()
-    found = {p: memory.find(what.bucket, what.space, p, at, what.end, what.limit_of(p)) for p, at in starts.items()}
+    found = {
+        p: memory.find(what.bucket, what.space, p, at, what.end, what.limit_of(p), what.rollup)
+        for p, at in starts.items()
+    }
     known = {partition: page for partition, page in found.items() if page}
     is_all = len(known) == len(starts) and not _short(what, known)
     if is_all and still and still.vouches(what.bucket, what.space, known):
@@ -70,7 +74,7 @@ async def agreed_pages(
         still.keep(what.bucket, what.space, reported)
     if changed := {partition: starts[partition] for partition in known if partition not in pages}:
         for partition in changed:
-            memory.forget(what.bucket, what.space, partition)
+            memory.forget(what.bucket, what.space, partition, what.rollup)
         pages |= await _asked(_Asking(peers, what, changed, {}), memory, deadline)
     return pages
 
@@ -83,7 +87,7 @@ def _short(what: Range, known: Mapping[int, Page]) -> set[int]:
 async def _asked(asking: _Asking, memory: Known, deadline: float) -> dict[int, Page]:
     await asking.run(deadline)
     what = asking.what
-    memory.add(what.bucket, what.space, what.end, asking.starts, asking.read)
+    memory.add(what.bucket, what.space, what.end, asking.starts, asking.read, what.rollup)
     return asking.agreed
 
 
@@ -170,8 +174,9 @@ class _Asking:
             PageAsk(p, self._views[p].tag, self.starts[p], want is Want.PAGE, want is not Want.WHOLE, what.limit_of(p))
             for p, want in partitions.items()
         ]
+        request = RegPages(what.bucket, what.space, what.end, what.limit, asks, *what.rollup)
         try:
-            reply, _ = await self._peers.call(node, RegPages(what.bucket, what.space, what.end, what.limit, asks))
+            reply, _ = await self._peers.call(node, request)
         except ObjstoreError:
             return
         assert isinstance(reply, RegPaged) and len(reply.pages) == len(asks), reply

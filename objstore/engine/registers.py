@@ -34,6 +34,7 @@ from objstore.ports import Boards, Clock, Random
 from objstore.register.change import Change, Decision, apply
 from objstore.register.proposer import Done, Promised, ReadRound, Retry, Send, ShortWrite, Target, WriteRound
 from objstore.register.quorum import majority_first, members
+from objstore.register.scan import FLAT, Rollup
 from objstore.register.written import Written
 from objstore.wire.messages import RegAccepted, Reply
 
@@ -168,8 +169,10 @@ class Registers:
         start: bytes = b"",
         end: bytes = b"",
         expect: int = limits.LIST_PAGE_MAX,
+        rollup: Rollup = FLAT,
     ) -> BucketScan:
-        """A cursor over the visible registers with start <= name < end (b"" = no end), in byte order."""
+        """A cursor over the visible registers with start <= name < end (b"" = no end), in byte order.
+        `rollup`: by which it may leave some out."""
         start, end = start[: limits.SCAN_BOUND_BYTES_MAX], end[: limits.SCAN_BOUND_BYTES_MAX]  # the same names between
         return BucketScan(
             self.read,
@@ -179,6 +182,7 @@ class Registers:
             start=start,
             end=end,
             expect=expect,
+            rollup=Rollup(rollup.delimiter[: limits.SCAN_BOUND_BYTES_MAX], rollup.depth),
             known=self._known,
             still=self._still,
         )

@@ -87,8 +87,7 @@ class Deleted:
     was_marker: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class VersionEntry:
+class VersionEntry(msgspec.Struct, frozen=True, gc=False):
     key: str
     version_id: str
     latest: bool

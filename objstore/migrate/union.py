@@ -15,6 +15,7 @@ from objstore.migrate.client import OriginClient
 from objstore.model import limits
 from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, RegisterKey, Space, Value, decode, encode
+from objstore.register.scan import FLAT, Rollup
 
 Pair: TypeAlias = tuple[bytes, bytes]  # name, listing
 LAST = "\U0010ffff"  # above every character that a key goes on with
@@ -160,7 +161,8 @@ class UnionRegisters:
         start: bytes = b"",
         end: bytes = b"",
         expect: int = limits.LIST_PAGE_MAX,
+        rollup: Rollup = FLAT,
     ) -> UnionScan:
-        here = self._registers.scan(bucket, space, start=start, end=end, expect=expect)
+        here = self._registers.scan(bucket, space, start=start, end=end, expect=expect, rollup=rollup)
         there = OriginScan(self._client, self._prefix, start, end, expect)
         return UnionScan(here, there, self._migration)

@@ -240,7 +240,7 @@ class PartState(msgspec.Struct, frozen=True, array_like=True):
     key: bytes = b""  # of the object: the register of the upload is found by it
 
 
-class ListEntry(msgspec.Struct, frozen=True, array_like=True):
+class ListEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What a list shows of a visible key; small, kept apart from the state."""
 
     size: int

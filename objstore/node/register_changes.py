@@ -100,4 +100,4 @@ def stored(steps: Sequence[Step]) -> tuple[list[Write], list[bytes], bool]:
 
 
 def _length(key: bytes, held: Held) -> int:
-    return value_length(len(key), len(held.listing), len(held.state), len(held.data))
+    return value_length(len(key), len(held.listing), len(held.state), held.unread or len(held.data))

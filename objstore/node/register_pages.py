@@ -6,17 +6,19 @@ only promised appear to those who ask for promises, and nowhere else: nobody acc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from objstore.model import limits
 from objstore.model.errors import InvalidRequest
+from objstore.model.records import ListEntry, decode
 from objstore.node import register_rows as rows
 from objstore.node.index import successor
+from objstore.node.overlaid import Ahead
 from objstore.node.register_changes import Totals
 from objstore.node.register_rows import Held
 from objstore.ports import KV, Buffer, Scans
 from objstore.register.acceptor import NONE
-from objstore.register.scan import digest_of
+from objstore.register.scan import FLAT, Rollup, digest_of
 from objstore.wire.messages import (
     Page,
     PageAsk,
@@ -36,6 +38,8 @@ from objstore.wire.messages import (
 
 LATER_MAX = 512  # changes told unasked: they are read on the event loop. Who lacks some sees it by the digest
 _NO_PAGE = Page(b"")
+LOOKED_THROUGH_MAX = 2048  # for each list; more are better put into the store, once
+_GROWTH = 3  # rows read next, for each that was of use
 _AHEAD = 8  # read that many more rows than asked for, since some do not count
 
 
@@ -112,6 +116,18 @@ def look_at(request: RegLook, totals: Totals, find: Callable[[bytes], Held], cha
     return RegLooked(counts, digests, bytes(ballots), states, tuple(later))
 
 
+def may_show(request: RegPages, queued: Collection[bytes], ahead: Ahead) -> bool:
+    """Whether one of these places, or of these rows, may be in a page that is to be read. Names are compared as far as
+    the store keeps them; partitions are not looked at."""
+    if len(queued) + len(ahead) > LOOKED_THROUGH_MAX:
+        return True
+    kind, kept = request.bucket + bytes((request.space,)), slice(2, rows.CUT)
+    low = rows.place_of(0, kind + min([ask.start for ask in request.asks if ask.read]))[kept]
+    high = rows.place_of(0, kind + (request.end or b"\xff" * rows.CUT))[kept]
+    places = [*queued, *[key for table, key in ahead if table == rows.REG]]
+    return any([low <= place[kept] <= high for place in places])
+
+
 def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> list[Page]:
     """One page per ask; none for those that are None, and for those behind which the reply would be too long. What
     is held as a whole is the caller's to say."""
@@ -125,7 +141,11 @@ def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> 
         end = kind + request.end if request.end else successor(kind)
         read = rows.written if ask.tell else rows.vouched
         limit = ask.limit or request.limit
-        found = read(kv, kind + ask.start, end, limit=limit + 1)
+        if request.delimiter:
+            rollup = Rollup(request.delimiter, len(kind) + request.depth)
+            found = _rolled_up(kv, kind + ask.start, end, limit + 1, rollup)
+        else:
+            found = read(kv, kind + ask.start, end, limit=limit + 1)
         more = len(found.places) > limit
         for column in found:
             del column[limit:]
@@ -138,6 +158,31 @@ def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> 
         pages.append(Page(digest, names, found.listings, more))
         size += sum(map(len, names)) + sum(map(len, found.listings))
     return pages
+
+
+def _rolled_up(kv: Scans, start: bytes, end: bytes | None, limit: int, rollup: Rollup) -> rows.Written:
+    """As `rows.written`, without what follows a witness (INV-33). It reads the more rows at a time, the more of the
+    last ones were of use. Behind a place that is cut it leaves nothing out: each search reads its whole group."""
+    page, count = rows.Written([], [], []), 1
+    while len(page.places) < limit:
+        before = len(page.places)
+        count = min(count, limit - before)
+        found = rows.written(kv, start, end, limit=count)
+        for place, ballot, listing in zip(*found, strict=True):
+            if place < start:
+                continue
+            page.places.append(place)
+            page.ballots.append(ballot)
+            page.listings.append(listing)
+            common = rollup.prefix_of(place)
+            is_witness = common and listing and not decode(listing, ListEntry).hidden
+            start = (is_witness and successor(common)) or place + b"\x00"
+        if len(found.places) < count or (end is not None and start >= end):
+            break
+        if max(map(len, found.places)) > rows.CUT:
+            rollup = FLAT
+        count = limit if rollup is FLAT else _GROWTH * (len(page.places) - before)
+    return page
 
 
 def pull_page(kv: KV, request: RegPull) -> tuple[RegPulled, bytes]:

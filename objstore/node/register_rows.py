@@ -56,6 +56,11 @@ class Held(msgspec.Struct, frozen=True, gc=False):
     listing: bytes
     state: bytes
     data: bytes
+    unread: int = 0  # bytes of data, if these were left in the store
+
+    @property
+    def has_inline(self) -> bool:
+        return bool(self.data or self.unread) or len(self.state) > STATE_IN_ROW_MAX
 
 
 NOTHING = Held(EMPTY, b"", b"", b"")
@@ -102,14 +107,15 @@ def writes_for(place: bytes, held: Held, previous: Held) -> list[Write]:
     key, ballots, state, data = stored_key(place), held.acceptor, held.state, held.data
     long_place = place if len(place) > CUT else b""
     in_row, in_inline = (b"", state) if len(state) > STATE_IN_ROW_MAX else (state, b"")
+    data_length = held.unread or len(data)
     head = _ROW.pack(
-        _FORMAT, ballots.promised, ballots.accepted, len(held.listing), len(state), len(data), len(long_place)
+        _FORMAT, ballots.promised, ballots.accepted, len(held.listing), len(state), data_length, len(long_place)
     )
     writes: list[Write] = [(REG, key, b"".join((head, long_place, held.listing, in_row)))]
     if ballots.accepted != previous.acceptor.accepted:
         if in_inline or data:
             writes.append((INLINE, key, b"".join((ballots.accepted, in_inline, data))))
-        elif previous.data or len(previous.state) > STATE_IN_ROW_MAX:
+        elif previous.has_inline:
             writes.append((INLINE, key, None))
     return writes
 
@@ -117,8 +123,7 @@ def writes_for(place: bytes, held: Held, previous: Held) -> list[Write]:
 def removal(place: bytes, held: Held) -> list[Write]:
     """Rows that forget one register."""
     key = stored_key(place)
-    has_inline = held.data or len(held.state) > STATE_IN_ROW_MAX
-    return [(REG, key, None), *([(INLINE, key, None)] if has_inline else [])]
+    return [(REG, key, None), *([(INLINE, key, None)] if held.has_inline else [])]
 
 
 def removing(kv: KV, partition: int) -> list[Write]:
@@ -218,7 +223,7 @@ def caught_up(kv: KV, records: Iterable[Record]) -> list[Write]:
             continue
         place = place_of(record.partition, record.key)
         if place not in after:
-            before[place] = after[place] = load(kv, place)
+            before[place] = after[place] = load(kv, place, with_data=False)
         promised, accepted, ballot = after[place].acceptor.promised, after[place].acceptor.accepted, record.ballot
         if isinstance(record, Value) and ballot > accepted:
             state = AcceptorState(max(promised, ballot), ballot)
@@ -250,13 +255,15 @@ def _held(kv: KV, place: bytes, row: Row | None, with_data: bool, ahead: Ahead) 
                 raise Corrupt("a register row holds another key than the one it is stored under")
         state_is_large = row.state_length > STATE_IN_ROW_MAX
         if not state_is_large and not (with_data and row.data_length):
-            return Held(AcceptorState(row.promised, row.accepted), row.listing, row.state, b"")
+            return Held(AcceptorState(row.promised, row.accepted), row.listing, row.state, b"", row.data_length)
         inline = row_of(kv, ahead, INLINE, key)
         if inline is not None and inline.startswith(row.accepted):
             end = 16 + row.state_length if state_is_large else 16
             state = inline[16:end] if state_is_large else row.state
             data = inline[end:] if with_data else b""
-            return Held(AcceptorState(row.promised, row.accepted), row.listing, state, data)
+            return Held(
+                AcceptorState(row.promised, row.accepted), row.listing, state, data, row.data_length - len(data)
+            )
         row, ahead = None, NONE_AHEAD
     raise DamagedKV("a register has lost its inline value")
 

@@ -33,7 +33,7 @@ from objstore.node.journal_format import encode_drop, encode_fence, encode_forge
 from objstore.node.pace import Pace
 from objstore.node.recent import Recent
 from objstore.node.register_changes import Step, Totals, Whole, stored
-from objstore.node.register_pages import list_pages, look_at, pull_page, scan_page
+from objstore.node.register_pages import list_pages, look_at, may_show, pull_page, scan_page
 from objstore.node.register_requests import accepts_in, check_value, checked_ballot, values_in
 from objstore.node.register_rows import NOTHING, Held
 from objstore.node.space import Space
@@ -161,6 +161,8 @@ class RegisterStore:
         if acceptor.is_joint(request.tag) and request.tag > self._fence(request.partition):
             self._raise_fence([request.partition], request.tag)
         done = self._put([Step(request.partition, request.tag, place, held, replace(held, acceptor=state))])
+        if request.with_data and held.unread:  # so no other value is queued
+            held = self._durable(place, with_data=True)
         report = self._report(request.partition, held)
         if not self._space.has_room_for_register():
             report = replace(report, full=True)
@@ -254,7 +256,7 @@ class RegisterStore:
     def vouch(self, request: RegPages, payload: Buffer) -> _Answer | None:
         """None: rows have to be read that are not all in the store yet, or not read quickly (`pages`)."""
         reads = any([ask.read for ask in request.asks])
-        if reads and (self._commits.ahead or self._commits.is_busy or not self._paging.is_quick):
+        if reads and (not self._paging.is_quick or self._lags(request)):
             return None
         asks, began = self._readable(request), self._paging.now()
         wholes = self._wholes(request)
@@ -264,11 +266,15 @@ class RegisterStore:
         return self._paged(request, pages, wholes, wholes)
 
     async def pages(self, request: RegPages, payload: Buffer) -> _Answer:
-        followed = await self._commits.followed()
+        followed = await self._commits.followed() if self._lags(request) else self._kv
         asks = self._readable(request)
-        before = [None] * len(asks) if self._commits.ahead else self._wholes(request)
+        before = [None] * len(asks) if self._lags(request) else self._wholes(request)
         pages = await self._paging.run(list_pages, followed, request, asks)
         return self._paged(request, pages, before, self._wholes(request))
+
+    def _lags(self, request: RegPages) -> bool:
+        """Whether the store may lack a change of these pages. Changes elsewhere need not cost a list two syncs."""
+        return bool(self._dropping) or may_show(request, self._queued, self._commits.ahead)
 
     def _readable(self, request: RegPages) -> list[PageAsk | None]:
         return [ask if ask.tag >= self._fence(ask.partition) and ask.read else None for ask in request.asks]
@@ -286,8 +292,8 @@ class RegisterStore:
 
     def _wholes(self, request: RegPages) -> _Wholes:
         """Of each ask all that is accepted in its partition; None where rows are on their way to the disk: a read may
-        show those in the store before they are settled, and counted here. As long as it stays the same, and nothing was
-        `ahead`, the rows of the store are just that."""
+        show those in the store before they are settled, and counted here. As long as it stays the same, and the store
+        did not lag, the rows of a page are just that."""
         moving = {int.from_bytes(place[:2], "big") for place in self._queued} | self._dropping.keys()
         return [None if ask.partition in moving else self.totals.whole(ask.partition) for ask in request.asks]
 
@@ -448,14 +454,15 @@ class RegisterStore:
         if held is None:
             held = rows.load(self._kv, place, ahead=self._commits.ahead, with_data=with_data)
             if held is not NOTHING:
-                self._recent.keep(place, held, whole=with_data)
+                self._recent.keep(place, held)
         return held
 
     def _current(self, partition: int, place: bytes) -> Held:
+        """Its data may be unread: most changes replace them, and they would come from the disk for nothing."""
         held = self._queued.get(place)
         if held is not None:
             return held
-        return NOTHING if partition in self._dropping else self._durable(place, with_data=True)
+        return NOTHING if partition in self._dropping else self._durable(place, with_data=False)
 
     def _put(self, steps: list[Step], told: Sequence[bytes] = ()) -> asyncio.Future[None]:
         """Queue them; `told`: the records of those that forget. Counts and digests follow once they are durable."""
@@ -481,7 +488,7 @@ class RegisterStore:
 
 def _is_dead(held: Held, floor: bytes) -> bool:
     """Nobody could tell it from a register that is absent below that floor: nothing accepted, or a tombstone."""
-    if held.listing or held.data:
+    if held.listing or held.data or held.unread:
         return False
     try:
         dead = tombstone(held.acceptor.accepted, register_of(held.state))

@@ -29,6 +29,24 @@ class Merged(NamedTuple):
     until: bytes
 
 
+class Rollup(NamedTuple):
+    """How a list makes common prefixes: a name stands under one if it has `delimiter` behind its first `depth` bytes.
+
+    One object under a common prefix, its *witness*, is enough to show it. So a page may leave out the names that follow
+    a witness in that very page under the same prefix (INV-33). A tombstone is none, nor a key under a delete marker."""
+
+    delimiter: bytes = b""
+    depth: int = 0
+
+    def prefix_of(self, name: bytes) -> bytes:
+        """b"": it stands for itself."""
+        at = name.find(self.delimiter, self.depth) if self.delimiter else -1
+        return name[: at + len(self.delimiter)] if at >= 0 else b""
+
+
+FLAT = Rollup()
+
+
 def digest_of(places: Sequence[bytes], ballots: Sequence[bytes], more: bool) -> bytes:
     """Of a page: 16 bytes. Cryptographic, as clients choose the names; with their lengths, so that nothing that was
     cut otherwise has the same."""

@@ -1,7 +1,5 @@
 """Messages to and from the acceptors of registers (objstore/register/acceptor.py, objstore/node/registers.py)."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -172,13 +170,17 @@ class RegPages(Message, frozen=True):
     """As RegScan without states, of many partitions at once: the first `limit` registers from each `start`.
 
     One replica of a partition tells its page and the others vouch for it: equal digests settle all of its names, of
-    the page or of the whole partition."""
+    the page or of the whole partition.
+
+    `delimiter`, `depth`: names may be left out as by `register.scan.Rollup`. Earlier releases leave out none."""
 
     bucket: Blob
     space: Annotated[int, Meta(ge=1, le=255)]
     end: Annotated[bytes, Meta(max_length=limits.SCAN_BOUND_BYTES_MAX)]  # b"" = no end
     limit: Annotated[int, Meta(ge=1, le=limits.SCAN_RECORDS_MAX)]
     asks: Annotated[list[PageAsk], Meta(max_length=1 << limits.PARTITION_BITS_MAX)]
+    delimiter: Annotated[bytes, Meta(max_length=limits.SCAN_BOUND_BYTES_MAX)] = b""
+    depth: Count = 0
 
 
 class Page(msgspec.Struct, frozen=True, array_like=True):

@@ -113,7 +113,7 @@ REQUESTS: list[Request] = [
     RegAccepts([RegAccept(3, 8, KEY, BALLOT, b"listing", b"state", marked=True)], [4]),
     RegChanges(70000, backfill=True),
     RegScan(3, 8, BLOB, 1, b"a", b"z", 1000, with_state=True),
-    RegPages(BLOB, 1, b"z", 90, [PageAsk(3, 8, b"a", True), PageAsk(4, 8, b"a", False, False, 99)]),
+    RegPages(BLOB, 1, b"z", 90, [PageAsk(3, 8, b"a", True), PageAsk(4, 8, b"a", False, False, 99)], b"/", 2),
     RegFence([1, 65535], 9),
     RegPull(3, KEY, 1024, ballots_only=True, promises=True),
     RegInstall(3, 8, [KEY], BALLOT, [b"listing"], [b"state"], [4]),

@@ -28,6 +28,7 @@ from objstore.model.manifest import BlobRef
 from objstore.model.records import ABSENT, RegisterKey, Space, Value
 from objstore.ports import Buffer, Clock
 from objstore.register.change import Change, apply
+from objstore.register.scan import FLAT, Rollup
 
 READ_CHUNK = 64 * limits.KIB
 
@@ -97,6 +98,7 @@ class MemoryRegisters:
         start: bytes = b"",
         end: bytes = b"",
         expect: int = limits.LIST_PAGE_MAX,
+        rollup: Rollup = FLAT,
     ) -> _Scan:
         return _Scan(self.values, bucket, space, start, end)
 

@@ -263,7 +263,7 @@ class Workload:
         end = self.history.now()
         beyond = after + "\U0010ffff" if delimiter and after.endswith(delimiter) else after
         for key in (*KEYS[: self.keys], COUNTER):
-            rolled_up = delimiter and delimiter in key[len(prefix) :]
+            rolled_up = key.startswith(tuple(page.prefixes))  # if its common prefix is not shown, it is not there
             if not key.startswith(prefix) or key <= beyond or (page.truncated and key > page.next_after) or rolled_up:
                 if key in listed:
                     self.history.complain(f"the page after {after!r} of prefix {prefix!r} must not have {key}")

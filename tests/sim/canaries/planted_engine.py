@@ -175,6 +175,14 @@ CANARIES = (
         limit=20,
     ),
     Canary(
+        "a witness before the page",
+        "objstore.engine.known",
+        (Edit("if rollup.prefix_of(start):", "if False:"),),
+        "pytest tests/unit/engine/test_rollup.py",
+        "INV-33: a list that begins under a common prefix is made of a known page that has left those names out",
+        limit=1,
+    ),
+    Canary(
         "pages are not vouched for",
         SCAN,
         (Edit("same = {node for node, page in pages.items() if vouches(page, pages[teller])}", "same = set(pages)"),),

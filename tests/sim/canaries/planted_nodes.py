@@ -112,12 +112,28 @@ CANARIES = (
         REGISTERS,
         (
             Edit(
-                "before = [None] * len(asks) if self._commits.ahead else self._wholes(request)",
+                "before = [None] * len(asks) if self._lags(request) else self._wholes(request)",
                 "before = self._wholes(request)",
             ),
         ),
         "pytest tests/unit/node/test_register_pages.py",
         "INV-4: a page is told with the digest of a partition of which newer rows are durable and not in the store yet",
+        limit=1,
+    ),
+    Canary(
+        "page without rows that wait",
+        "objstore.node.register_pages",
+        (Edit("low <= place[kept] <= high", "low <= place[2:] < high"),),
+        "pytest tests/unit/node/test_register_pages.py",
+        "INV-4: a page lacks a long name whose row waits behind the journal",
+        limit=1,
+    ),
+    Canary(
+        "a delete marker as witness",
+        "objstore.node.register_pages",
+        (Edit(" and not decode(listing, ListEntry).hidden", ""),),
+        "pytest tests/unit/engine/test_rollup.py",
+        "INV-33: a common prefix is missing from a list because its first key is under a delete marker",
         limit=1,
     ),
     Canary(

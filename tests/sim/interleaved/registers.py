@@ -75,7 +75,14 @@ class DistantRegisters:
         return self.near.id_ms()
 
     def scan(
-        self, bucket: BucketId, space: Space, *, start: bytes = b"", end: bytes = b"", expect: int = 0
+        self,
+        bucket: BucketId,
+        space: Space,
+        *,
+        start: bytes = b"",
+        end: bytes = b"",
+        expect: int = 0,
+        rollup: object = None,
     ) -> _SlowScan:
         return _SlowScan(self, bucket, space, start, end)
 

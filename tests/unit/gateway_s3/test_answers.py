@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from email.utils import format_datetime
 from typing import Any
 from urllib.parse import unquote
 
@@ -255,3 +256,10 @@ def test_the_constant_answers_say_that_there_is_nothing() -> None:
 
 def test_the_date_of_a_header() -> None:
     assert answers.http_date(AT_MS) == "Fri, 24 May 2013 00:00:00 GMT"
+
+
+@given(st.datetimes(datetime(1900, 1, 1), timezones=st.just(UTC)))
+def test_dates_are_those_of_the_standard_library(at: datetime) -> None:
+    ms = (at - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
+    assert answers.iso_date(ms) == at.strftime("%Y-%m-%dT%H:%M:%S.000Z")
+    assert answers.http_date(ms) == format_datetime(at, usegmt=True)

@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from objstore.model import limits
 from objstore.model.clock import ZERO
 from objstore.model.ids import BucketId
-from objstore.model.records import RegisterKey, Space
+from objstore.model.records import ListEntry, RegisterKey, Space, encode
+from objstore.node import register_rows
 from objstore.node.service import NodeService
 from objstore.ports import Later
 from objstore.wire.messages import (
@@ -183,6 +184,47 @@ def test_the_whole_is_told_beside_a_page_only_if_the_rows_were_just_that(when: s
             await (one if when == "dropped" else one.done)
         (quiet,) = await pages(node, 9, PageAsk(P, 1, b"", True))
         assert quiet.whole == await whole_of(node, P, 1)
+
+    with_node(check)
+
+
+@pytest.mark.parametrize("quick_s", [0.0, 1.0])
+@pytest.mark.parametrize("is_durable", [True, False])
+@pytest.mark.parametrize("lead", [b"", b"long" * 200], ids=["short", "cut"])
+def test_rows_that_wait_go_into_the_store_only_for_a_page_that_may_show_them(
+    lead: bytes, is_durable: bool, quick_s: float
+) -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        await accept(node, b"a", 1)
+        await level(node)
+        await accept(node, b"z", 2)
+        commits = rig.sim_kv.commits
+        (page,) = await pages(node, 9, PageAsk(P, 0, b"", True), end=b"b")
+        assert (page.names, page.whole, rig.sim_kv.commits) == ([b"a"], await whole_of(node, P), commits)
+        begun = node.begin(accepting(lead + b"m", 3), b"")
+        assert isinstance(begun, Later)
+        if is_durable:
+            await begun.done
+        asks = PageAsk(4, 0, lead + b"mm", True), PageAsk(P, 0, lead + b"m", True)
+        assert [page.names for page in await pages(node, 9, *asks, end=lead + b"n")] == [[], [lead + b"m"]]
+
+    with_node(check, quick_s=quick_s)
+
+
+def test_long_names_are_not_read_again_for_each_common_prefix(monkeypatch: pytest.MonkeyPatch) -> None:
+    unpack, unpacked = register_rows.unpack, list[object]()
+
+    def counted(*row: bytes) -> register_rows.Row:
+        unpacked.append(row)
+        return unpack(*row)
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        for number in range(200):
+            name = b"x" * 500 + b"%03d/%d" % divmod(number, 4)
+            await ask(node, accepting(name, 1, listing=encode(ListEntry(0, "", 0))))
+        monkeypatch.setattr(register_rows, "unpack", counted)
+        await ask(node, RegPages(BUCKET, Space.OBJECT, b"", 50, [PageAsk(P, 0, b"", True)], b"/"))
+        assert 0 < len(unpacked) <= 2 * 200
 
     with_node(check)
 

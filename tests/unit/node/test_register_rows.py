@@ -64,7 +64,7 @@ def test_a_register_reads_back_as_it_was_written(length: int, state: bytes, data
     value = held(5, b"listing", state, data)
     put(kv, place, value)
     assert rows.load(kv, place) == value
-    assert rows.load(kv, place, with_data=False) == replace(value, data=b"")
+    assert rows.load(kv, place, with_data=False) == replace(value, data=b"", unread=len(value.data))
     (row,) = rows.ordered(kv, b"", None)
     assert row.place == place and rows.complete(kv, row, with_data=True) == value
 
