@@ -3,8 +3,8 @@
 request id -> bound on requests in flight -> authentication -> route -> authorisation -> handler -> response, log.
 Whatever goes wrong becomes an S3 error document; once the headers of a response have left, it becomes a broken
 connection instead, so that no client ever takes a short body for a whole one.
-A plain request (`at_once`) enters it authenticated: a read with its object looked up, unless it is answered before; a
-write that has come whole without ever being parsed (`write`).
+A plain request (`at_once`) enters it authenticated: a read with its object looked up, unless it is answered before. A
+read, and a write that has come whole, need never be parsed (`unparsed`).
 Health and metrics are beside it (`gateway.pages`).
 """
 
@@ -31,7 +31,6 @@ from gateway.port import Engine
 from gateway.proxies import Proxies
 from gateway.ready import Answer, Looking, ReadyAnswers
 from gateway.s3 import sts
-from gateway.s3.answers import http_date
 from gateway.s3.cors import ORIGIN
 from gateway.s3.errors import S3Error
 from gateway.s3.owners import check_expected_owner
@@ -46,7 +45,7 @@ from objstore.model.traffic import Traffic
 
 STRANGERS_PERCENT = 75  # of the requests in flight, at most, are of clients that have not signed
 PLAIN_BYTES_MAX = 4096  # a longer head is left to the parser,
-BODY_BYTES_MAX = 64 * 1024  # ... and a longer body
+BODY_BYTES_MAX = 256 * 1024  # ... and a longer body
 CLIENT_GONE = "ClientGone"  # in the log only
 _KNOWN = nullcontext()
 
@@ -59,7 +58,7 @@ class Begun(msgspec.Struct, frozen=True):
     asked: Reading
     began: float  # monotonic seconds
     looking: Looking | None = None  # one that waits is in flight until `looked` or `handle` answer it, or `let_go`
-    body: bytes | None = None  # of a write that has come whole: it is in flight, and has to be given to `write`
+    body: bytes | None = None  # of one that needs no parser: it is in flight, and has to be given to `unparsed`
 
 
 class Gateway:
@@ -126,7 +125,11 @@ class Gateway:
             return self._render(made, remote, began, now_ms)
         if made is not None and not made.task.done():
             self._take_on(connection)
-        return Begun(asked, began, made)
+            return Begun(asked, began, made)
+        if not self._may_wait(asked):
+            return Begun(asked, began, made)
+        self._take_on(connection)
+        return Begun(asked, began, made, b"")
 
     def _begin_write(self, connection: web.RequestHandler, request: bytes) -> Begun | None:
         clock = self.settings.clock
@@ -144,15 +147,16 @@ class Gateway:
         """Whether it gets a place at once. Those of strangers are counted where they are handled."""
         return asked.caller.principal is not None and len(self._busy) < self.settings.requests_max
 
-    def looked(self, connection: web.RequestHandler, begun: Begun, remote: str) -> bytes | None:
-        """As `at_once`, when its task is done."""
+    def looked(self, connection: web.RequestHandler, begun: Begun, remote: str) -> bytes | Begun | None:
+        """As `at_once`, when its task is done. None: it has to be handled as it was begun."""
         looking = begun.looking
         assert looking is not None
-        if self.draining or looking.task.cancelled() or looking.task.exception() is not None:
+        if self.draining or looking.task.cancelled():
             return None
-        answer = self._ready.of(begun.asked, looking.bucket, looking.task.result())
+        is_found = looking.task.exception() is None
+        answer = self._ready.of(begun.asked, looking.bucket, looking.task.result()) if is_found else None
         if answer is None:
-            return None
+            return msgspec.structs.replace(begun, body=b"")
         self.let_go(connection)
         return self._render(answer, remote, begun.began, self.settings.clock.wall_ms())
 
@@ -182,14 +186,14 @@ class Gateway:
         """`begun`: what `at_once` has made of this request. Never raises, except cancellation."""
         return await self._pass(request.protocol, request, self._trace_of(request), begun)
 
-    async def write(self, connection: web.RequestHandler, peer: Client, begun: Begun) -> Whole:
+    async def unparsed(self, connection: web.RequestHandler, peer: Client, begun: Begun) -> Whole:
         """As `handle`, of one with its `body`."""
         asked = begun.asked
         assert begun.body is not None
         forwarded = asked.headers.get("x-forwarded-for", ""), asked.headers.get("x-forwarded-proto")
         trace = self.new_trace(self._proxies.client_of(peer, *forwarded), asked.method, asked.target.path)
         response = await self._pass(connection, begun.body, trace, begun)
-        assert isinstance(response, Whole), "only bodies of objects, and answers that take long, are streamed"
+        assert isinstance(response, Whole), "only answers that take long are streamed by aiohttp"
         return response
 
     async def _pass(
@@ -205,14 +209,14 @@ class Gateway:
                 else:
                     trace.started = begun.began
                     self._need_place()
-                    response = await self._answer(source, trace, begun.asked, clock.wall_ms(), begun.looking)
+                    asked, looking = begun.asked, begun.looking
+                    response = await self._answer(connection, source, trace, asked, clock.wall_ms(), looking)
             except Exception as error:  # noqa: BLE001  the root of the request: everything unforeseen is logged there
                 response = self._failed(connection, trace, error)
             ended, now_ms = clock.monotonic(), clock.wall_ms()
             if trace.stream is None:
                 trace.first_byte = ended
-                stamp(response, trace)
-                response.headers["Date"] = http_date(now_ms)
+                stamp(response, trace, now_ms)
                 if not isinstance(source, bytes):
                     close_if_unread(source, trace, response)
                 if self.draining:  # where the headers have left, they may have promised that the connection stays
@@ -259,7 +263,8 @@ class Gateway:
         all_headers = effective_headers(headers, target.query)
         signed = caller.principal is not None
         operation = route(method, target.bucket, target.key, target.query, all_headers, signed=signed)
-        return await self._answer(request, trace, Reading(method, target, all_headers, auth, caller, operation), now_ms)
+        asked = Reading(method, target, all_headers, auth, caller, operation)
+        return await self._answer(request.protocol, request, trace, asked, now_ms)
 
     @contextmanager
     def _stranger(self) -> Iterator[None]:
@@ -274,7 +279,13 @@ class Gateway:
             self._strangers -= 1
 
     async def _answer(
-        self, source: _Source, trace: Trace, asked: Reading, now_ms: int, looking: Looking | None = None
+        self,
+        connection: web.RequestHandler,
+        source: _Source,
+        trace: Trace,
+        asked: Reading,
+        now_ms: int,
+        looking: Looking | None = None,
     ) -> web.StreamResponse:
         target, headers, auth, operation = asked.target, asked.headers, asked.auth, asked.operation
         with self._stranger() if asked.caller.principal is None else _KNOWN:
@@ -286,7 +297,7 @@ class Gateway:
                 await access.check_operation(operation)
             else:
                 access.was_checked(looking.bucket, looking.result)
-            call = Call(self.engine, self.settings, source, trace, target, headers, auth, operation, access)
+            call = Call(self.engine, self.settings, connection, source, trace, target, headers, auth, operation, access)
             try:
                 return await HANDLERS[operation](call)
             except NoSuchKey:

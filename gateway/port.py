@@ -139,6 +139,12 @@ class Engine(Protocol):
         """Change what is known of a version (tags, lock), not its bytes; its id as shown. `edit` as above. `event`: how
         notifications call it, if they tell of it."""
 
+    async def renew_object(
+        self, base: ObjectInfo, headers: dict[str, str], tags: Mapping[str, str], condition: WriteCondition
+    ) -> ObjectInfo | None:
+        """A copy of `base` to itself, unencrypted and unlocked, that moves no byte. None: it has to, and nothing was
+        done. Superseded unless `base` is still there."""
+
     async def rename_object(
         self,
         bucket: str,
@@ -155,7 +161,8 @@ class Engine(Protocol):
         NoSuchKey, PreconditionFailed, NotRenamable (versioned), TooManyRenames."""
 
     def read(self, info: ObjectInfo, offset: int, length: int, sealing: Sealing | None = None) -> AsyncIterator[Buffer]:
-        """Exactly `length` verified bytes, or an exception. An encrypted object needs its `sealing`."""
+        """Exactly `length` verified bytes, or an exception, also where their source falls silent: callers set no time
+        limit. An encrypted object needs its `sealing`."""
 
     async def delete_object(
         self,

@@ -26,7 +26,6 @@ from gateway.handlers.callers import Client
 from gateway.handlers.responses import Whole, failure, stamp
 from gateway.intake import Lender
 from gateway.port import Engine
-from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error
 from gateway.settings import GatewaySettings
 from gateway.sharing import LOST, Line, Sharing, left_of_request
@@ -75,9 +74,19 @@ class _Connection(Lender):
     `begin`: the first bytes of a request that another process has read."""
 
     __slots__ = (
-        "_answered", "_begin", "_begun", "_gateway", "_has_begun", "_has_ended", "_held", "_outbox", "_peer", "_unsent",
-        "_watch", "_writing",
-    )  # fmt: skip
+        "_answered",
+        "_begin",
+        "_begun",
+        "_gateway",
+        "_handling",
+        "_has_begun",
+        "_has_ended",
+        "_held",
+        "_outbox",
+        "_peer",
+        "_unsent",
+        "_watch",
+    )
 
     def __init__(self, manager: _Server, begin: bytes, **options: Any) -> None:
         super().__init__(manager, **options)
@@ -91,7 +100,7 @@ class _Connection(Lender):
         self._answered = 0  # of the requests that were parsed; not one after which the connection ends
         self._begun: Begun | None = None  # the next request to be handled
         self._held = b""  # that one, while it is kept from the parser: it may be answered without
-        self._writing: asyncio.Task[Whole] | None = None  # the last one that was begun with its body
+        self._handling: asyncio.Task[Whole] | None = None  # the last one that was begun with its body
         self._peer = Client("", secure=False)
         self._watch: asyncio.TimerHandle | None = None  # over a client that has to take what waits for it
         self._unsent = 0.0  # bytes, when that was set; inf: it has taken some since
@@ -144,7 +153,7 @@ class _Connection(Lender):
         if outcome is None:
             return False
         if outcome.body is not None:
-            self._writing = self._loop.create_task(self._write(outcome))
+            self._handling = self._loop.create_task(self._handle_unparsed(outcome))
         elif outcome.looking is not None and not outcome.looking.task.done():
             outcome.looking.task.add_done_callback(partial(self._looked, outcome))
         else:
@@ -152,11 +161,11 @@ class _Connection(Lender):
         self._held = request
         return True
 
-    async def _write(self, begun: Begun) -> Whole:
+    async def _handle_unparsed(self, begun: Begun) -> Whole:
         """To its end, and into the log, also when the client has gone."""
-        response = await self._gateway.write(self, self._peer, begun)
+        response = await self._gateway.unparsed(self, self._peer, begun)
         if self._held and self.transport is not None:
-            self._release(self.transport, response.render())
+            self._release(self.transport, response.render(begun.asked.method))
             if response.keep_alive is False and self._begun is None:
                 self.force_close()
         return response
@@ -171,7 +180,10 @@ class _Connection(Lender):
         except Exception:  # noqa: BLE001  else the client would wait for ever
             _log.exception(_BUG)
             response = None
-        self._release(self.transport, response)
+        if isinstance(response, Begun):
+            self._begun, self._handling = response, self._loop.create_task(self._handle_unparsed(response))
+        else:
+            self._release(self.transport, response)
 
     def _release(self, transport: asyncio.Transport, response: bytes | None) -> None:
         """The request that is held. None: it has to be parsed."""
@@ -182,7 +194,8 @@ class _Connection(Lender):
             self._send(transport, response)
 
     def _send(self, transport: asyncio.Transport, response: bytes) -> None:
-        self._outbox.put(transport, response)
+        if response:
+            self._outbox.put(transport, response)
         self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
 
     def _catch_up(self) -> None:
@@ -235,9 +248,9 @@ class _Connection(Lender):
         return transport.get_write_buffer_size() if waits else 0
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """A write stays begun: if it was parsed already, its handler is still to come, and must not do it again."""
+        """One at work stays begun: if it was parsed too, `handle` is still to come, and must not do it again."""
         begun, self._held = self._begun, b""
-        if begun is not None and begun.looking is not None:
+        if begun is not None and begun.looking is not None and begun.body is None:
             self._begun = None
             begun.looking.task.cancel()
             self._gateway.let_go(self)
@@ -248,9 +261,9 @@ class _Connection(Lender):
     def handle(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
         begun, self._begun = self._begun, None
         if begun is not None and begun.body is not None:
-            writing, self._writing = self._writing, None  # its response will hold this connection
-            assert writing is not None
-            return writing
+            handling, self._handling = self._handling, None  # its response will hold this connection
+            assert handling is not None
+            return handling
         return self._gateway.handle(request, begun)
 
     async def finish_response(
@@ -309,8 +322,7 @@ class _Connection(Lender):
             error = S3Error("InternalError")
         trace = self._gateway.new_trace(self._peer, request.method, request.raw_path.partition("?")[0])
         response = failure(trace, error)
-        stamp(response, trace)
-        response.headers["Date"] = http_date(self._gateway.settings.clock.wall_ms())
+        stamp(response, trace, self._gateway.settings.clock.wall_ms())
         response.force_close()
         return response
 

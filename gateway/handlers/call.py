@@ -41,7 +41,8 @@ class Call(msgspec.Struct):
 
     engine: Engine
     settings: GatewaySettings
-    source: web.BaseRequest | bytes  # as it was parsed; of a plain PUT or DELETE that came whole, its body
+    connection: web.RequestHandler
+    source: web.BaseRequest | bytes  # as it was parsed; of a plain one that came whole, its body
     trace: Trace
     target: Target
     headers: Mapping[str, str]  # lower-case names
@@ -51,7 +52,7 @@ class Call(msgspec.Struct):
 
     @property
     def request(self) -> web.BaseRequest:
-        assert not isinstance(self.source, bytes), "PutObject and DeleteObject need only `bodies.upload`"
+        assert not isinstance(self.source, bytes), "handlers of plain requests need only `upload` and `stream`"
         return self.source
 
     @property

@@ -27,7 +27,7 @@ from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo, WriteCondition
 from objstore.model import limits, notification
 from objstore.model.errors import IsDeleteMarker, Superseded, Unavailable
-from objstore.model.records import Lock
+from objstore.model.records import NO_LOCK, Lock
 from objstore.ports import Buffer
 
 ATTEMPTS = 8  # to copy an object to itself while others change it
@@ -112,8 +112,25 @@ async def _prepared(call: Call) -> _Copy:
 async def _copied(call: Call, copy: _Copy) -> Document:
     info, sealing = copy.info, copy.sealing
     algorithm = _named_algorithm(call.headers) or _stored_algorithm(info) or call.settings.default_checksum
+    made = await _renewed(call, copy, algorithm) or await _transferred(call, copy, algorithm)
+    body = answers.copy_object(made.etag, made.modified_ms, checksum_headers(made.headers))
+    beside = {**version_headers(made), **_source_headers(info), **shown(call, sealing)}
+    return Document(body, beside | await expiration_headers(call, made))
+
+
+async def _renewed(call: Call, copy: _Copy, algorithm: str | None) -> ObjectInfo | None:
+    """None: it is no copy to itself, or one that needs the bytes."""
+    known = checksum_headers(copy.info.headers)
+    has_checksum = algorithm == _stored_algorithm(copy.info) and checksums.COMPOSITE not in known.values()
+    if copy.condition.if_still is None or copy.sealing is not None or copy.lock != NO_LOCK or not has_checksum:
+        return None
+    return await call.engine.renew_object(copy.info, copy.headers | known, copy.tags, copy.condition)
+
+
+async def _transferred(call: Call, copy: _Copy, algorithm: str | None) -> ObjectInfo:
+    info = copy.info
     transfer = _Transfer(call, info, Slice(0, info.size, info.size), algorithm)
-    made = await call.engine.put_object(
+    return await call.engine.put_object(
         call.bucket,
         call.key,
         transfer.chunks(),
@@ -123,12 +140,9 @@ async def _copied(call: Call, copy: _Copy) -> Document:
         finish=transfer.finish,
         tags=copy.tags,
         lock=copy.lock,
-        sealing=sealing,
+        sealing=copy.sealing,
         event=notification.COPY,
     )
-    body = answers.copy_object(made.etag, made.modified_ms, checksum_headers(made.headers))
-    beside = {**version_headers(made), **_source_headers(info), **shown(call, sealing)}
-    return Document(body, beside | await expiration_headers(call, made))
 
 
 def _changes(call: Call, sealing: Sealing | None) -> bool:

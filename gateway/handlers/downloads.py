@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from aiohttp import web
 
 from gateway.handlers.call import Call
-from gateway.handlers.responses import Whole, begin
+from gateway.handlers.responses import Sent, Whole
 from objstore.engine.frozen import Frozen, frozen_of
 from objstore.ports import Buffer
 
@@ -21,43 +21,36 @@ _NUDGE_BYTES = 16 << 10  # see `_hand_over`
 async def stream(
     call: Call, status: int, headers: Mapping[str, str], body: AsyncIterator[Buffer], length: int
 ) -> web.StreamResponse:
-    """Send `length` bytes. The first are fetched before the headers leave, so that an object that cannot be read at all
-    is a clean error. A short body leaves together with its headers. ConnectionError, TimeoutError: the client's."""
+    """Send `length` bytes. The headers leave with the first WRITE_BYTES, so that what fails before is a clean error.
+    ConnectionError, TimeoutError: the client's."""
     try:
-        chunk: Buffer | None = await anext(body, None)
-        if chunk is not None and len(chunk) == length <= WHOLE_BYTES_MAX:
-            return Whole(status, headers, bytes(chunk))
-        response = web.StreamResponse(status=status, headers=headers)
-        response.content_length = length
-        await begin(call, response)
-        async with asyncio.timeout(None) as limit:
-            download = _Download(call, length, limit)
-            while chunk is not None:
-                await download.send(chunk)
-                chunk = await anext(body, None)
+        chunk = await anext(body, None)
+        if len(chunk or b"") == length <= WHOLE_BYTES_MAX:
+            return Whole(status, headers, bytes(chunk or b""))
+        response = Sent(status, headers, length=length)
+        download = _Download(call, response)
+        while chunk is not None:
+            await download.send(chunk)
+            chunk = await anext(body, None)
         if download.left:
             raise RuntimeError(f"the engine returned {length - download.left} bytes of an object's {length}")
-        await response.write_eof()
         return response
     finally:
         await close_iterator(body)
 
 
 class _Download:
-    """What follows the headers. `limit` is moved while it goes on, and ends it when the client takes nearly nothing."""
+    """Writes a response to its connection, and gives up on a client that takes nearly nothing."""
 
-    def __init__(self, call: Call, length: int, limit: asyncio.Timeout) -> None:
-        transport = call.request.transport
+    def __init__(self, call: Call, response: Sent) -> None:
+        transport = call.connection.transport
         if transport is None:
             raise ConnectionResetError
-        self.left = length
+        self.left = response.length
+        self._call = call
+        self._response = response
         self._transport = transport
-        self._writer = call.request.writer
-        self._limit = limit
-        self._idle_s = call.settings.send_idle_s
-        self._now = asyncio.get_running_loop().time
-        self._next = 0.0
-        self._gathered: list[memoryview] = []
+        self._gathered: list[Buffer] = []
         self._gathered_bytes = 0
 
     async def send(self, chunk: Buffer) -> None:
@@ -65,62 +58,66 @@ class _Download:
         if self.left < 0:
             raise RuntimeError("the engine returned more bytes than were asked for")
         frozen = frozen_of(chunk)
-        if frozen is not None and self._transport.get_extra_info("sslcontext") is None:
+        if frozen is not None and self._call.connection.ssl_context is None:
             await self._write()
             await self._hand_over(frozen)
             return
-        view = memoryview(chunk)
-        for start in range(0, len(view), SEND_BYTES):
-            self._went_on()
-            self._gathered.append(piece := view[start : start + SEND_BYTES])
+        for piece in (chunk,) if len(chunk) <= SEND_BYTES else _pieces(chunk):
+            self._gathered.append(piece)
             self._gathered_bytes += len(piece)
             if self._gathered_bytes >= WRITE_BYTES:
                 await self._write()
-        if not self.left:
+        if not self.left and self._gathered:
             await self._write()
 
     async def _write(self) -> None:
         """In one system call: each wakes the client."""
-        if not self._gathered:
-            return
-        if self._transport.is_closing():
-            raise ConnectionResetError
         self._let_wait(SEND_BYTES if self.left else WHOLE_BYTES_MAX)  # at the end it waits with nobody looking
         pieces, self._gathered, self._gathered_bytes = self._gathered, [], 0
+        if self._call.trace.stream is None:
+            pieces.insert(0, self._response.begin(self._call))
         self._transport.writelines(pieces)
-        await self._writer.drain()
+        await self._drain(self._call.settings.send_idle_s)
 
     async def _hand_over(self, frozen: Frozen) -> None:
         """Past the transport, whenever that holds nothing. It alone can wait for a full socket, and tell of a broken
         one: so it gets the next few bytes then."""
-        transport, sent, noted = self._transport, 0, -SEND_BYTES
+        transport, now = self._transport, asyncio.get_running_loop().time
+        sent, noted, deadline = 0, -SEND_BYTES, 0.0
         self._let_wait(0)
         while sent < len(frozen):
             if sent - noted >= SEND_BYTES:
-                noted = sent
-                self._went_on()
-            await self._writer.drain()
+                noted, deadline = sent, now() + self._call.settings.send_idle_s
+            await self._drain(deadline - now())
+            self._need_client()
             taken = 0
-            if not transport.is_closing() and not transport.get_write_buffer_size():
+            if not transport.get_write_buffer_size():
                 taken = frozen.send(transport.get_extra_info("socket").fileno(), sent)
             if not taken:
                 piece = frozen[sent : sent + _NUDGE_BYTES]
-                await self._writer.write(piece)
+                transport.write(piece)
                 taken = len(piece)
             sent += taken
         self._let_wait(WHOLE_BYTES_MAX)
 
-    def _let_wait(self, bytes_max: int) -> None:
-        if not self._transport.is_closing():
-            self._transport.set_write_buffer_limits(high=bytes_max)
+    async def _drain(self, timeout_s: float) -> None:
+        """A timer only where there is a wait: it costs as much as all else there is to do for a write."""
+        if self._call.connection.writing_paused:
+            async with asyncio.timeout(timeout_s):
+                await self._call.connection._drain_helper()
 
-    def _went_on(self) -> None:
-        """Not each time: a timer set anew costs as much as all else there is to do for a piece."""
-        now = self._now()
-        if now >= self._next:
-            slack = self._idle_s / 8
-            self._next = now + slack
-            self._limit.reschedule(now + self._idle_s + slack)
+    def _let_wait(self, bytes_max: int) -> None:
+        self._need_client()
+        self._transport.set_write_buffer_limits(high=bytes_max)
+
+    def _need_client(self) -> None:
+        if self._transport.is_closing():
+            raise ConnectionResetError
+
+
+def _pieces(chunk: Buffer) -> list[Buffer]:
+    view = memoryview(chunk)
+    return [view[start : start + SEND_BYTES] for start in range(0, len(view), SEND_BYTES)]
 
 
 async def close_iterator(body: AsyncIterator[Buffer]) -> None:

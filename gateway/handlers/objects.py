@@ -77,7 +77,7 @@ async def get_object(call: Call) -> web.StreamResponse:
         headers |= shown(call, sealing)
     if wanted is None:
         return empty(status, headers)
-    if call.request.method == "HEAD":
+    if call.trace.method == "HEAD":
         return Whole(status, headers, length=wanted.length)
     if sealing is None and len(info.data) == info.size:  # it came along
         return Whole(status, headers, info.data[wanted.offset : wanted.offset + wanted.length])

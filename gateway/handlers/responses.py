@@ -13,10 +13,12 @@ from collections.abc import Coroutine, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from aiohttp import HttpVersion11, web
+from aiohttp import HttpVersion, HttpVersion11, web
 from aiohttp.abc import AbstractStreamWriter
+from aiohttp.http_writer import _serialize_headers
 
 from gateway.handlers.call import Call, Trace
+from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error, from_model, render_error
 from gateway.s3.xml import DECLARATION
 from objstore.model.errors import ObjstoreError
@@ -52,38 +54,58 @@ class Whole(web.StreamResponse):
     def force_close(self) -> None:
         self._stays = False
 
-    async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter:
-        headers, status, version = self.headers, self.status, request.version
-        is_head = request.method == "HEAD"
+    async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
+        line = self._complete(request.method == "HEAD", request.version, request.keep_alive)
+        writer = self._writer = request.writer
+        await writer.write_headers(line, self.headers)
+        return writer
+
+    def render(self, method: str) -> bytes | None:
+        """What is left to be sent, to a plain request. None: it has headers that are for `prepare` to judge."""
+        try:
+            return _serialize_headers(self._complete(method == "HEAD"), self.headers) + self.body
+        except ValueError:
+            return None
+
+    def _complete(self, is_head: bool, version: HttpVersion = HttpVersion11, keep_alive: bool = True) -> str:
+        """Headers and body, for such a request. Returns the status line."""
+        headers, status = self.headers, self.status
         if status in _WITHOUT_BODY or is_head:
             self.body = b""
-        elif self.body:
+        elif self.length:
             headers.setdefault("Content-Type", "application/octet-stream")
         if status not in _WITHOUT_BODY and (self._told or not is_head):
             headers["Content-Length"] = str(self.length)
         if self._stays is None:
-            self._stays = request.keep_alive
+            self._stays = keep_alive
         if self._stays != (version >= HttpVersion11):  # else it is what this version does anyway
             headers["Connection"] = "keep-alive" if self._stays else "close"
-        writer = self._writer = request.writer
-        await writer.write_headers(f"HTTP/{version[0]}.{version[1]} {status} {self.reason}", headers)
-        return writer
-
-    def render(self) -> bytes | None:
-        """As `prepare` and `write_eof` send it for a PUT or DELETE that wants its connection to stay. None: it has
-        headers that are theirs to judge."""
-        headers, status = self.headers, self.status
-        if not "".join([*headers, *headers.values()]).isprintable():
-            return None
-        lines = [f"HTTP/1.1 {status} {self.reason}", *map(": ".join, headers.items())]
-        if status not in _WITHOUT_BODY:
-            lines.append(f"Content-Length: {self.length}")
-        if self._stays is False:
-            lines.append("Connection: close")
-        return "\r\n".join([*lines, "", ""]).encode() + self.body
+        return f"HTTP/{version[0]}.{version[1]} {status} {self.reason}"
 
     async def write_eof(self, data: bytes = b"") -> None:
         await self._writer.write_eof(self.body)
+
+
+class Sent(Whole):
+    """One that its handler writes to the connection itself, so that nothing is left to be sent afterwards."""
+
+    def begin(self, call: Call) -> bytes:
+        """Its head, which has to leave now: from here on the response is committed."""
+        _stamp_early(call, self)
+        source = call.source
+        how = () if isinstance(source, bytes) else (source.version, source.keep_alive)
+        head = _serialize_headers(self._complete(False, *how), self.headers)
+        call.trace.stream = self
+        return head
+
+    def render(self, method: str) -> bytes:
+        return b""
+
+    async def prepare(self, request: web.BaseRequest) -> None:
+        return None
+
+    async def write_eof(self, data: bytes = b"") -> None:
+        return None
 
 
 def xml(body: bytes, headers: Mapping[str, str] | None = None) -> web.StreamResponse:
@@ -94,23 +116,23 @@ def empty(status: int = 200, headers: Mapping[str, str] | None = None) -> web.St
     return Whole(status, headers)
 
 
-def stamp(response: web.StreamResponse, trace: Trace) -> None:
+def stamp(response: web.StreamResponse, trace: Trace, now_ms: int) -> None:
     """The headers that every response has."""
     headers = response.headers
     headers["x-amz-request-id"] = trace.request_id
     headers["Server"] = SERVER
+    headers["Date"] = http_date(now_ms)
     if trace.cors:
         headers.update(trace.cors)
 
 
-async def begin(call: Call, response: web.StreamResponse) -> None:
-    """Send the headers; from here on the response is committed."""
-    stamp(response, call.trace)
-    if call.trace.is_last():
+def _stamp_early(call: Call, response: web.StreamResponse) -> None:
+    """Its headers leave before its handler has ended."""
+    clock, trace = call.settings.clock, call.trace
+    stamp(response, trace, clock.wall_ms())
+    if trace.is_last():
         response.force_close()
-    await response.prepare(call.request)
-    call.trace.first_byte = call.settings.clock.monotonic()
-    call.trace.stream = response
+    trace.first_byte = clock.monotonic()
 
 
 def failure(trace: Trace, error: S3Error) -> web.StreamResponse:
@@ -167,7 +189,9 @@ async def answer_in_time(call: Call, work: Coroutine[Any, Any, Document]) -> web
         if task.done():
             return xml(*task.result())
         response = web.StreamResponse(headers={"Content-Type": XML_TYPE})
-        await begin(call, response)
+        _stamp_early(call, response)
+        await response.prepare(call.request)
+        call.trace.stream = response
         await response.write(DECLARATION)
         while not task.done():
             await response.write(b" ")

@@ -12,14 +12,13 @@ here reads or writes files. Every damage is reported as Corrupt, with words that
 from __future__ import annotations
 
 import struct
-from functools import lru_cache
 from typing import Annotated
 
 import msgspec
 import xxhash
 from msgspec import Meta
 
-from objstore.codec.stripes import CHECKSUM, SegmentShape
+from objstore.codec.stripes import CHECKSUM, SegmentShape, shape_for
 from objstore.model.errors import Corrupt
 from objstore.model.ids import BlobId
 from objstore.model.manifest import FragmentId
@@ -75,7 +74,6 @@ class EnvelopeHeader(msgspec.Struct, frozen=True, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(EnvelopeHeader).decode
-_shape = lru_cache(maxsize=64)(SegmentShape)  # each envelope is looked at more than once
 
 
 def encode_header(header: EnvelopeHeader) -> bytes:
@@ -115,7 +113,7 @@ def decode_header(buffer: Buffer) -> tuple[EnvelopeHeader, int]:
 
 
 def shape_of(header: EnvelopeHeader) -> SegmentShape:
-    return _shape(header.segment_length, header.k, header.m, header.cell_size)
+    return shape_for(header.segment_length, header.k, header.m, header.cell_size)
 
 
 def fragment_of(header: EnvelopeHeader) -> FragmentId:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple
 
 from objstore.ports import Buffer
@@ -88,6 +89,9 @@ class SegmentShape:
             pieces.append(CellRange(stripe, shard, start, take))
             offset += take
         return pieces
+
+
+shape_for = lru_cache(maxsize=64)(SegmentShape)  # each is needed more than once
 
 
 def pad(cell: Buffer, length: int) -> Buffer:

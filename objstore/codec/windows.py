@@ -100,15 +100,10 @@ def _seal_cells(fragment: FragmentId, shape: SegmentShape, stripes: range, windo
 def open_window(fragment: FragmentId, shape: SegmentShape, stripes: range, window: Buffer) -> list[memoryview]:
     """One verified cell per stripe. Raises Corrupt."""
     view = memoryview(window)
-    lengths = [shape.sealed_length(fragment.shard, stripe) for stripe in stripes]
-    if view.nbytes != sum(lengths):
-        raise Corrupt(f"{view.nbytes} bytes came where {sum(lengths)} were asked for")
-    cells: list[memoryview] = []
-    offset = 0
-    for stripe, length in zip(stripes, lengths, strict=True):
-        cells.append(open_cell(fragment, stripe, view[offset : offset + length]))
-        offset += length
-    return cells
+    if view.nbytes != (length := window_length(shape, fragment.shard, stripes)):
+        raise Corrupt(f"{view.nbytes} bytes came where {length} were asked for")
+    step = shape.cell_size + CHECKSUM  # only the last cell can be shorter
+    return [open_cell(fragment, stripe, view[i * step : (i + 1) * step]) for i, stripe in enumerate(stripes)]
 
 
 def remake(

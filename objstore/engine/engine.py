@@ -23,6 +23,7 @@ from objstore.engine.reach import Reachability
 from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
 from objstore.engine.renaming import Renames
+from objstore.engine.renewing import Renewals
 from objstore.engine.watching import Watching
 from objstore.engine.writing import BlobWriter
 from objstore.model.cores import Starved, never_starved
@@ -67,6 +68,7 @@ class Operations:
         self.watch = watching.begin
         self.is_unchanged = watching.is_unchanged
         self.amend_object = objects.amend
+        self.renew_object = Renewals(keys, self._buckets, objects).renew
         self.read = objects.read
         self.delete_object = objects.delete
         self.list_objects = lists.objects

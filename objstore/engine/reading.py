@@ -16,7 +16,7 @@ from functools import partial
 from typing import NamedTuple
 
 from objstore.codec.erasure import get_codec
-from objstore.codec.stripes import SegmentShape, pad
+from objstore.codec.stripes import pad, shape_for
 from objstore.codec.windows import open_window, window_length
 from objstore.engine.cache import KEEP_S, REST_S, BlobCache, cut
 from objstore.engine.peers import Peers
@@ -182,7 +182,7 @@ class SegmentSource:
         self._peers = peers
         self.ref = ref
         self.segment = segment
-        self.shape = SegmentShape(ref.segment_length(segment), ref.k, ref.m, ref.cell_size)
+        self.shape = shape_for(ref.segment_length(segment), ref.k, ref.m, ref.cell_size)
         owners = topology.data_owners(topology.partition_of_blob(ref.id, segment))
         self._holders: dict[int, list[NodeId]] = {shard: [node] for shard, node in enumerate(owners)}
         self._failed: set[tuple[int, NodeId]] = set()  # shards a holder did not give
@@ -230,8 +230,8 @@ class SegmentSource:
         looks, deadline = 0, loop.time() + limits.OPERATION_TIMEOUT_S
         try:
             for shard in wanted:
-                if any(map(self._peers.is_up, self.candidates(shard))):
-                    asking.launch(shard)
+                if any(map(self._peers.is_up, nodes := self.candidates(shard))):
+                    asking.launch(shard, nodes)
                 else:
                     asking.is_degraded = True
             if asking.is_degraded:
@@ -315,11 +315,10 @@ class _Asking:
         self.is_degraded = False  # a shard was not to be had
         self.has_enough = False
 
-    def launch(self, shard: int) -> None:
-        """Of one that has candidates: they are asked one after the other."""
+    def launch(self, shard: int, nodes: list[NodeId]) -> None:
+        """Its candidates, one at least, are asked one after the other."""
         self.tried.add(shard)
         self.pending.add(shard)
-        nodes = self._source.candidates(shard)
         self._ask(shard, self._peers.up_first(nodes) if len(nodes) > 1 else nodes)
 
     def launch_spares(self, count: int) -> int:
@@ -328,7 +327,7 @@ class _Asking:
         left = [s for s in range(source.ref.k + source.ref.m) if s not in self.tried and source.candidates(s)]
         chosen = sorted(left, key=lambda s: not self._peers.is_up(source.candidates(s)[0]))[: max(0, count)]
         for shard in chosen:
-            self.launch(shard)
+            self.launch(shard, source.candidates(shard))
         return count - len(chosen)
 
     async def wait(self) -> bool:

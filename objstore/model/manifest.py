@@ -7,12 +7,15 @@ is arithmetic: the layout of a blob follows from the few numbers of its BlobRef.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator
 from typing import NamedTuple
 
 import msgspec
 
 from objstore.model.ids import BlobId
+
+_NUMBERS = struct.Struct(">IB")  # of a fragment: segment, shard
 
 
 class BlobRef(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -44,7 +47,7 @@ class FragmentId(NamedTuple):
     shard: int
 
     def pack(self) -> bytes:
-        return self.blob + self.segment.to_bytes(4, "big") + self.shard.to_bytes(1, "big")
+        return self.blob + _NUMBERS.pack(self.segment, self.shard)
 
     @classmethod
     def unpack(cls, raw: bytes) -> FragmentId:

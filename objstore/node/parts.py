@@ -76,7 +76,7 @@ def recover(
     )
     registers = RegisterStore(kv, commits, space, partitions, Pace(quick_s, clock.monotonic), Changed(life))
     fragments = FragmentStore(kv, volumes, commits, space, clock, found.cluster_id, partitions, life)
-    reads = Reads(fragments, volumes, Pace(quick_s, clock.monotonic))
+    reads = Reads(fragments, volumes, Pace(quick_s, clock.monotonic), Pace(quick_s, clock.monotonic))
     ahead = records.recover(kv)
     if ahead:
         indexed = [write for record in ahead if isinstance(record, Indexed) for write in record.writes]

@@ -31,12 +31,13 @@ SLOW_READS = 16  # ... and so is the medium after so many in a row
 
 
 class Reads:
-    """`pace`: of reads past the page cache."""
+    """`pace`: of reads past the page cache. `small`: of those through it that may have to wait for the medium."""
 
-    def __init__(self, store: FragmentStore, volumes: Volumes, pace: Pace) -> None:
+    def __init__(self, store: FragmentStore, volumes: Volumes, pace: Pace, small: Pace) -> None:
         self._store = store
         self._volumes = volumes
         self._pace = pace
+        self._small = small
         self._missed: OrderedDict[tuple[bytes, int], int] = OrderedDict()  # how often; the latest last
         self._slow_reads = 0
 
@@ -46,13 +47,13 @@ class Reads:
 
     def begin(self, request: FragRead, payload: Buffer) -> tuple[Reply, Payload] | None:
         """What nobody waits for: put into the room, or to be sent as it lies in memory. None: it is for `read`."""
-        if request.length < INLINE_IO_MAX:
-            return None
         held, offset = self._asked_for(request)
         room = _room(request, payload)
         try:
             file = self._volumes.file(held.extent.volume)
-            if self._is_direct(request, held):
+            if request.length < INLINE_IO_MAX:
+                room = memoryview(bytearray(request.length))
+            elif self._is_direct(request, held):
                 if room is None or not self._pace.is_quick:  # rooms are few, so the loop is not held for long
                     return None
                 data = self._from_medium(file, request.length, offset, room)
@@ -117,7 +118,7 @@ class Reads:
         try:
             file = self._volumes.file(held.extent.volume)
             if length < INLINE_IO_MAX:
-                data: Buffer = file.pread(length, offset)
+                data: Buffer = await self._small.run(file.pread, length, offset)
             else:
                 data = await on_disk(length, partial(self._from_medium, file, length, offset, room))
         except OSError as error:

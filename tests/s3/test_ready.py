@@ -44,7 +44,7 @@ class Rig:
         line.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.file: BinaryIO = line.makefile("rb")
         self.s3 = world.client()
-        self.handled = self.reads = self.waiting = 0
+        self.parsed = self.handled = self.reads = self.waiting = 0
         self.ids: list[str] = []
 
     def request(self, url: str = "", method: str = "GET", more: str = "") -> bytes:
@@ -108,13 +108,15 @@ class Rig:
 def rig(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rig]:
     engine, clock, keys = MemoryEngine(boards=True), MovedClock(), {ACCESS_KEY: SECRET_KEY}
     identities = Identities(engine.registers, clock, SystemRandom(), b"the secret of a cluster")
-    handle = Gateway.handle
+    handle, unparsed = Gateway.handle, Gateway.unparsed
 
-    def counted(*arguments: Any) -> Any:
+    def counted(way: Callable[..., Any], *arguments: Any) -> Any:
         made.handled += 1
-        return handle(*arguments)
+        made.parsed += way is handle
+        return way(*arguments)
 
-    monkeypatch.setattr(Gateway, "handle", counted)
+    monkeypatch.setattr(Gateway, "handle", lambda *arguments: counted(handle, *arguments))
+    monkeypatch.setattr(Gateway, "unparsed", lambda *arguments: counted(unparsed, *arguments))
     chosen = settings(identities=identities, clock=clock, keys=keys, **getattr(request, "param", {}))
     with local_gateway(engine, chosen) as gateway, socket.create_connection((gateway.host, gateway.port), 30) as line:
         made = Rig(engine, gateway, World(gateway.url, clock, keys, identities), line)

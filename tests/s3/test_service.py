@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from gateway.handlers.downloads import WRITE_BYTES
 from gateway.port import Engine
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo
@@ -82,18 +83,13 @@ class GatedEngine(MemoryEngine):
 # --- reads that fail
 
 
-@pytest.mark.parametrize("error", [errors.QuorumLost("shards are gone"), RuntimeError("a bug")])
-def test_a_read_that_breaks_breaks_the_connection(error: Exception) -> None:
-    with serving(BreakingEngine(SIZE // 2, error)) as (_, wire):
-        wire.request("PUT", "/bucket/k", bytes(SIZE))
+@pytest.mark.parametrize("error", [errors.QuorumLost("shards are gone"), RuntimeError("a bug"), None])
+@pytest.mark.parametrize("good", [WRITE_BYTES - 1, WRITE_BYTES, 2 * WRITE_BYTES - 1])
+def test_a_read_that_ends_early_breaks_the_connection_once_bytes_have_left(error: Exception | None, good: int) -> None:
+    with serving(BreakingEngine(good, error)) as (_, wire):
+        wire.request("PUT", "/bucket/k", bytes(2 * WRITE_BYTES))
         answer = wire.request("GET", "/bucket/k")
-        assert (answer.status, answer.complete) == (200, False)
-
-
-def test_a_read_that_ends_early_breaks_the_connection() -> None:
-    with serving(BreakingEngine(SIZE - 1, None)) as (_, wire):
-        wire.request("PUT", "/bucket/k", bytes(SIZE))
-        assert not wire.request("GET", "/bucket/k").complete
+        assert (answer.status // 100, answer.complete) == ((5, True) if good < WRITE_BYTES else (2, False))
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A plain PUT or DELETE that comes whole is never parsed: it is done once, and answered and logged as any other."""
+"""A plain request that comes whole is never parsed: it is done once, answered and logged as any other."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import json
 import logging
+import random
 import socket
 import struct
 import threading
@@ -24,6 +25,7 @@ from tests.s3.test_ready import RULES, Heard, Rig, X
 from tests.s3.wire import Wire
 
 rig = test_ready.rig
+LARGE = random.Random(1).randbytes(12 << 20)  # more than sockets hold
 
 
 def write(rig: Rig, method: str = "PUT", path: str = "/mine/x", body: bytes = b"two", **more: str) -> bytes:
@@ -70,7 +72,7 @@ def hold_puts(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> tuple[list[str], Cal
     return begun, lambda: rig.gateway.loop.call_soon_threadsafe(gate.set)
 
 
-WRITES: dict[str, tuple[int, Callable[[Rig], bytes]]] = {
+REQUESTS: dict[str, tuple[int, Callable[[Rig], bytes]]] = {
     "put": (200, write),
     "empty": (200, lambda rig: write(rig, body=b"")),
     "in fragments": (200, lambda rig: write(rig, body=bytes(40_000))),
@@ -81,10 +83,17 @@ WRITES: dict[str, tuple[int, Callable[[Rig], bytes]]] = {
     "condition": (412, lambda rig: write(rig, if_none_match="*")),
     "no bucket": (404, lambda rig: write(rig, path="/other/x")),
     "no length": (411, lambda rig: rig.request(method="PUT")),
+    "head of what is no more": (412, lambda rig: rig.request(method="HEAD", more="If-Match: other\r\n")),
+    "head of nothing": (404, lambda rig: write(rig, "HEAD", "/mine/y")),
+    "get of nothing": (404, lambda rig: write(rig, "GET", "/mine/y")),
+    "get of fragments": (200, lambda rig: rig.request()),
+    "get of a range": (206, lambda rig: rig.request(more="Range: bytes=7-99999\r\n")),
+    "get of a few bytes": (206, lambda rig: rig.request(more="Range: bytes=7-9\r\n")),
+    "get of what is no more": (412, lambda rig: rig.request(more="If-Match: other\r\n")),
 }
 
 
-@pytest.mark.parametrize("kind", WRITES)
+@pytest.mark.parametrize("kind", REQUESTS)
 def test_answer_and_log_are_those_of_a_request_that_was_parsed(
     rig: Rig, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -95,13 +104,42 @@ def test_answer_and_log_are_those_of_a_request_that_was_parsed(
         return heard._replace(body=heard.body.replace(rig.ids[-1].encode(), b"")), *map(line.get, fields)
 
     rig.s3.put_bucket_lifecycle_configuration(Bucket="mine", LifecycleConfiguration=RULES)
+    rig.s3.put_object(**X, Body=LARGE[:200_000])
+    rig.s3.head_object(**X)
     caplog.set_level(logging.INFO, "gateway.access")
-    (status, make), handled = WRITES[kind], rig.handled
+    (status, make), parsed = REQUESTS[kind], rig.parsed
     with at_one_moment(rig):
         rig.line.sendall(make(rig))
-    heard = rig.hear()
-    assert (heard.status, rig.handled) == (status, handled)
-    assert seen(heard) == seen(rig.ask_handler(make(rig))) and rig.handled == handled + 1
+    heard = rig.hear(head=kind.startswith("head"))
+    assert (heard.status, rig.parsed) == (status, parsed)
+    assert seen(heard) == seen(rig.ask_handler(make(rig))) and rig.parsed == parsed + 1
+
+
+def test_a_download_whose_object_had_to_be_looked_up_is_not_parsed(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    rig.s3.put_object(**X, Body=LARGE)
+    release = rig.hold_reads(monkeypatch)
+    parsed = rig.parsed
+    rig.line.sendall(rig.request())
+    assert eventually(lambda: rig.waiting)
+    release()
+    assert (rig.hear().body == LARGE, rig.parsed, rig.reads) == (True, parsed, 1)
+
+
+@pytest.mark.parametrize("meanwhile", ["the next request", "the end of requests", "the stop of the gateway"])
+def test_a_download_is_sent_once_and_whole_whatever_comes(rig: Rig, meanwhile: str) -> None:
+    rig.s3.put_object(**X, Body=LARGE)
+    rig.line.sendall(rig.request())
+    assert rig.line.recv(1, socket.MSG_PEEK) and rig.gateway.running.traffic.in_flight == 1
+    if meanwhile == "the stop of the gateway":
+        rig.gateway.close(30)
+    else:
+        if meanwhile == "the next request":
+            rig.line.sendall(rig.request(more="Range: bytes=0-9\r\n"))
+        rig.line.shutdown(socket.SHUT_WR)
+        rig.let_gateway_read()
+    assert rig.hear().body == LARGE
+    assert meanwhile != "the next request" or rig.hear().body == LARGE[:10]
+    assert rig.file.read() == b""
 
 
 def test_a_signature_is_of_one_method(rig: Rig) -> None:
@@ -112,16 +150,16 @@ def test_a_signature_is_of_one_method(rig: Rig) -> None:
 def test_any_other_is_parsed(rig: Rig, how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     inner = write(rig, "DELETE")
     body = inner + bytes(BODY_BYTES_MAX if how == "long" else 0)
-    request, handled = write(rig, body=body), rig.handled
+    request, parsed = write(rig, body=body), rig.parsed
     if how == "in two parts":
         rig.line.sendall(request.removesuffix(inner))
         rig.let_gateway_read()
         request = inner
     if how == "odd answer":
-        monkeypatch.setattr(Whole, "render", lambda _: None)
+        monkeypatch.setattr(Whole, "render", lambda *_: None)
     assert rig.ask(request + (rig.request() if how == "with the next" else b"")).status == 200
     assert how != "with the next" or rig.hear().body == body
-    assert (rig.handled > handled or how == "odd answer") and stored(rig) == body
+    assert (rig.parsed > parsed or how == "odd answer") and stored(rig) == body
 
 
 def test_one_that_waits_is_in_flight_is_not_overtaken_and_is_done_once(
@@ -228,7 +266,7 @@ def test_policies_believe_only_a_proxy_of_ours(rig: Rig, status: int, condition:
     denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::mine/*"}
     policy = {"Version": "2012-10-17", "Statement": [denial | {"Condition": condition}]}
     rig.s3.put_bucket_policy(Bucket="mine", Policy=json.dumps(policy))
-    handled = rig.handled
+    parsed = rig.parsed
     assert rig.ask(write(rig)).status == 403
     assert rig.ask(write(rig, x_forwarded_for="10.0.0.7", x_forwarded_proto="https")).status == status
-    assert rig.handled == handled
+    assert rig.parsed == parsed
