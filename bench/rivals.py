@@ -44,7 +44,9 @@ ROWS = (
     Row("put", 4 * KIB, 64),
     Row("get", 4 * KIB, 16, 2000),
     Row("head", 4 * KIB, 16, 2000),
+    Row("missing", 4 * KIB, 16, 2000),
     Row("list", KIB, 16, 5000),
+    Row("folders", KIB, 16, 5000),
     Row("put", MIB, 16),
     Row("get", MIB, 16, 256),
     Row("put", 64 * MIB, 4),
@@ -89,9 +91,11 @@ def main(words: Sequence[str] | None = None) -> int:
     if not rows:
         found.error(f"--only: there are {'; '.join(row.name for row in ROWS)}")
     machine = limits.of_machine() | limits.of_disk()
+    steal = limits.Steal()
     with ExitStack() as stack:
         servers = [stack.enter_context(SERVERS[name]()) for name in names]
         measured = {row.name: asyncio.run(measure(servers, row, arguments.seconds, arguments.rounds)) for row in rows}
+    machine["cores stolen by the host %"] = 100 * steal.share()
     if arguments.json:
         print(msgspec.json.encode({"rows": measured, "limits": machine}).decode())
     else:

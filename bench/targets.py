@@ -171,7 +171,9 @@ def main(words: Sequence[str] | None = None) -> int:
     if not PARTS.keys() >= set(parts):
         found.error(f"--parts: there are {', '.join(PARTS)}")
     machine = [Figure(name, value, "") for name, value in (limits.of_machine() | limits.of_disk()).items()]
+    steal = limits.Steal()
     reached = {name: value for part in parts for name, value in PARTS[part](arguments).items()}
+    machine.append(Figure("cores stolen by the host %", 100 * steal.share(), ""))
     show("8 nodes, EC 4+2, every write synced", [*figures(reached), *machine], as_json=arguments.json)
     return 0
 

@@ -16,12 +16,15 @@ import socket
 import tempfile
 import threading
 import time
+from array import array
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 BLOCK = 256 * 1024
 ARENA = 64 << 20  # more than the caches of a core hold
+CHASED = 8 << 20  # more than one core has to itself, less than the cache that those of a server share
+_LINE = 64
 ROUNDS = 5
 DISK_BYTES, DISK_BLOCK, DISK_AT_ONCE = 256 << 20, 2 << 20, 4
 
@@ -54,6 +57,23 @@ def memcpy(seconds: float = 0.3, block: int = BLOCK, arena: int = ARENA) -> floa
             target[at : at + block] = source[at : at + block]
 
     return rate(copy, len(places) * block, seconds, time.thread_time)
+
+
+def chase(seconds: float = 0.2, arena: int = CHASED) -> float:
+    """Reads per second of so many bytes, each of another cache line at the place that the one before has named, as an
+    interpreter goes from object to object. Where neighbours use up the cache that cores share, each goes to memory."""
+    places = list(range(0, arena // 8, _LINE // 8))
+    random.Random(1).shuffle(places)
+    words = array("q", bytes(arena))
+    for place, following in zip(places, places[1:] + places[:1], strict=True):
+        words[place] = following
+
+    def walk() -> None:
+        at = 0
+        for _ in range(len(places) // 4):
+            at = words[words[words[words[at]]]]
+
+    return rate(walk, len(places), seconds, time.thread_time)
 
 
 def md5(seconds: float = 0.3, block: int = BLOCK) -> float:
@@ -167,11 +187,33 @@ def _read(sock: socket.socket, size: int) -> bool:
     return True
 
 
+class Steal:
+    """How much of the time of its cores the host of a virtual machine gives to others, from now on."""
+
+    def __init__(self, counters: Path = Path("/proc/stat")) -> None:
+        self._counters = counters
+        self._before = self._ticks()
+
+    def share(self) -> float:
+        """From 0 to 1; 0 also where nobody says."""
+        ticks = [now - then for now, then in zip(self._ticks(), self._before, strict=False)]
+        return ticks[-1] / sum(ticks) if sum(ticks) > 0 else 0.0
+
+    def _ticks(self) -> list[int]:
+        """Of all cores, by what they did; steal is the last (proc_stat(5))."""
+        try:
+            return [int(word) for word in self._counters.read_text().split()[1:9]]
+        except OSError:
+            return []
+
+
 def of_machine(folder: Path | str | None = None) -> dict[str, float]:
     """For results. Takes a second."""
     return {
         "md5 MB/s": md5(0.2) / 1e6,
         "memcpy MB/s": memcpy(0.2) / 1e6,
+        "read in 256 KiB ns": 1e9 / chase(0.05, BLOCK),
+        "read in 8 MiB ns": 1e9 / chase(0.1),
         "loopback MB/s": loopback_stream(0.2) / 1e6,
         "loopback round trips/s": loopback(0.2),
         "fdatasync 4 KiB/s": fdatasync(folder, seconds=0.3),

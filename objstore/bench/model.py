@@ -10,7 +10,7 @@ import msgspec
 from objstore.model.formats import json_decoder
 
 FORMAT = 1
-OPERATIONS = ("put", "get", "range", "head", "list", "delete", "mixed", "degraded", "repair")
+OPERATIONS = ("put", "get", "range", "head", "missing", "list", "folders", "delete", "mixed", "degraded", "repair")
 READS = ("get", "degraded", "repair")  # whose load are GETs of whole objects
 
 
@@ -33,7 +33,8 @@ class Endpoint(msgspec.Struct, frozen=True):
 
 class Phase(msgspec.Struct, frozen=True):
     """Some operations of one kind, as many at a time as there are connections. Degraded: GETs while nodes are dead;
-    repair: what a dead node held is made again, and GETs go on at `rate`, if there is one."""
+    repair: what a dead node held is made again, and GETs go on at `rate`, if there is one. Missing: HEADs of keys that
+    are not there; folders: lists with a delimiter."""
 
     operation: str
     size: int  # of an object, in bytes
@@ -140,6 +141,7 @@ class Measured(msgspec.Struct, frozen=True):
     marks: list[Mark] = []
     before: Quantiles | None = None  # of repair: the latency of the same GETs before it
     early: bool = False  # it was ended before its time
+    stolen: float = 0.0  # share of the time of this machine's cores that its host gave to others
 
     @property
     def ops_per_s(self) -> float:

@@ -9,6 +9,7 @@ from types import MappingProxyType
 from objstore.bench import plot
 from objstore.bench.model import Measured, Phase, Result
 
+STOLEN = 0.05  # more is worth a word
 CLIENT_BUSY = 0.85  # of a core and process: from here on the load itself may be the limit
 _LIMITS = {"put": "md5 MB/s", "get": "loopback MB/s", "degraded": "loopback MB/s"}  # what bounds large objects
 _HEAD = (
@@ -80,6 +81,10 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
         if one.server_cpu_s:
             text += f", {one.client_cpu_s / one.server_cpu_s:.0%} of the server's"
         found.append(text + ("; it may be the limit: more --processes" if busy > CLIENT_BUSY else ""))
+    if one.stolen > STOLEN:
+        found.append(
+            f"the host gave {one.stolen:.0%} of this machine's cores to others: measure again when it is quiet"
+        )
     if one.server_rss_bytes:
         found.append(f"the server holds {one.server_rss_bytes / (1 << 20):,.0f} MiB")
     found += [f"{count:,} x {what}" for what, count in sorted(one.errors.items())]

@@ -21,6 +21,7 @@ import msgspec
 
 from objstore.bench.connection import Answer, Connection, open_connection
 from objstore.bench.histogram import Histogram
+from objstore.bench.limits import Steal
 from objstore.bench.model import Done, Endpoint, Job, Mark, Measured, Phase, Quantiles, Second, Tick
 from objstore.bench.presign import Signer
 from objstore.bench.processes import BEGIN_AFTER_S, Meter, Workers
@@ -111,8 +112,10 @@ class Session:
         waiting = asyncio.create_task(_happen(happenings, phase, marks))
         meter = Meter(self.pids) if self.pids is not None else None
         looking = asyncio.create_task(_look(meter, BEGIN_AFTER_S + phase.warmup_s))
+        steal = Steal()
         try:
             done = await self._run(phase, series.add)
+            stolen = steal.share()
             if meter is not None:
                 meter.look()
         finally:
@@ -123,7 +126,7 @@ class Session:
             self._written.clear()
             await self._remove_objects()  # what is left has gaps that readers would not know
         found = summary(phase, done, series.seconds, marks, meter)
-        return msgspec.structs.replace(found, early=self.is_over)
+        return msgspec.structs.replace(found, early=self.is_over, stolen=stolen)
 
     async def fill(self, phase: Phase, progress: Progress) -> None:
         """Writes what a phase needs and nobody has written."""

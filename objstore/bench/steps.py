@@ -17,10 +17,12 @@ from objstore.bench.presign import Signer
 MIXED = {"get": 45, "head": 30, "put": 15, "delete": 10}  # of 100
 JOINED_BYTES_MAX = 64 * 1024  # of a body that goes out together with its head
 REMEMBERED = 100_000
+_LISTED = {"list": b"<Key>", "folders": b"<CommonPrefixes>"}
 
 
 def key_of(process: int, number: int) -> str:
-    return f"{process:02d}/{number:09d}"
+    """A hundred share a folder."""
+    return f"{process:02d}/{number // 100:07d}/{number % 100:02d}"
 
 
 class Request(Question, kw_only=True):
@@ -29,6 +31,7 @@ class Request(Question, kw_only=True):
     operation: str
     number: int  # of our object, or -1: any of any process
     key: str
+    refusal: int = 0  # the status that it is to get; 0: one of success
     size: int = 0  # bytes of an object that are sent
     hashed: xxhash.xxh3_128 | None = None  # what `sink` was given
 
@@ -99,8 +102,8 @@ class Steps:
             self._release(request)
         if request.operation == "put":
             return request.size
-        if request.operation == "list":
-            self.keys += answer.body.count(b"<Key>")
+        if request.operation in _LISTED:
+            self.keys += answer.body.count(_LISTED[request.operation])
             return 0
         if request.hashed is not None:
             self.verified += 1
@@ -141,13 +144,22 @@ class Steps:
                 found.head = self._read("GET", key)[:-2] + b"Range: bytes=%d-%d\r\n\r\n" % (start, start + length - 1)
             case "head":
                 found.head, found.bodyless = self._read("HEAD", key), True
+            case "missing":
+                path = self._path(f"{key}.{self._random.getrandbits(48):x}")
+                found.head, found.bodyless, found.refusal = self._head("HEAD", path), True, 404
             case "list":
-                after = self.job.prefix + key
-                query = (("list-type", "2"), ("max-keys", str(self.phase.keys)), ("start-after", after))
-                found.head, found.keep = self._head("GET", f"/{self.job.bucket}", query), True
+                found.head, found.keep = self._list(("start-after", self.job.prefix + key)), True
+            case "folders":
+                above = f"{self.job.prefix}{key.partition('/')[0]}/"
+                found.head, found.keep = self._list(("prefix", above), ("delimiter", "/")), True
             case _:
                 found.head = self._head("DELETE", self._path(key))
         return found
+
+    def _list(self, *query: tuple[str, str]) -> bytes:
+        return self._head(
+            "GET", f"/{self.job.bucket}", (("list-type", "2"), ("max-keys", str(self.phase.keys)), *query)
+        )
 
     def _path(self, key: str) -> str:
         return f"/{self.job.bucket}/{self.job.prefix}{key}"

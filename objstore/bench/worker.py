@@ -227,7 +227,7 @@ class Load:
             self._failed(line, type(error).__name__)
 
     def _answered(self, line: _Line, request: Request, answer: Answer) -> None:
-        if answer.status >= 300:
+        if answer.status != request.refusal if request.refusal else answer.status >= 300:
             self._failed(line, f"{answer.status} {_code(answer)}", keeps=True)
             return
         self._latencies_us.append((time.monotonic() - line.began) * 1e6)

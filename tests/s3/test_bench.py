@@ -60,7 +60,7 @@ def test_every_operation_is_measured_and_nothing_is_left(engine: MemoryEngine, u
     async def run() -> list[Measured]:
         found = []
         async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
-            for name in ("put", "get", "range", "head", "list", "mixed", "delete"):
+            for name in ("put", "get", "range", "head", "missing", "list", "folders", "mixed", "delete"):
                 phase = msgspec.structs.replace(PHASE, operation=name)
                 happenings = [Happening(0.1, happen)] if name == "get" else []
                 found.append(await session.measure(phase, lambda *_: None, happenings))
@@ -77,7 +77,7 @@ def test_every_operation_is_measured_and_nothing_is_left(engine: MemoryEngine, u
     put, get, part = by_name["put"], by_name["get"], by_name["range"]
     assert put.bytes == put.ops * 20_000 and get.bytes == get.ops * 20_000 and part.bytes == part.ops * 2_500
     assert get.verified >= get.ops and [mark.text for mark in get.marks] == ["something happened"]
-    assert by_name["list"].keys > 0
+    assert by_name["list"].keys > 0 and by_name["folders"].keys >= by_name["folders"].ops
     assert buckets(url) == [] and engine.stored == {}
 
 

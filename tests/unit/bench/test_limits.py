@@ -18,6 +18,7 @@ SHORT = {"seconds": 0.01}
     "measure",
     [
         partial(limits.memcpy, block=4096, arena=1 << 16, **SHORT),
+        partial(limits.chase, arena=4096, **SHORT),
         partial(limits.md5, block=4096, **SHORT),
         partial(limits.loopback, **SHORT),
         partial(limits.loopback_stream, block=4096, **SHORT),
@@ -44,3 +45,12 @@ def test_the_disk_is_measured_and_left_as_it_was(tmp_path: Path) -> None:
 def test_a_disk_with_little_room_is_not_measured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DISK_BYTES", 1 << 60)
     assert limits.of_disk(tmp_path) == {}
+
+
+def test_steal_is_a_share_of_the_time_since_it_was_begun(tmp_path: Path) -> None:
+    counters = tmp_path / "stat"
+    assert limits.Steal(counters).share() == 0
+    counters.write_text("cpu  10 0 10 10 0 0 0 900 0 0\ncpu0 1")
+    steal = limits.Steal(counters)
+    counters.write_text("cpu  60 0 20 25 0 0 0 925 40 0\ncpu0 1")
+    assert steal.share() == 0.25

@@ -38,6 +38,10 @@ def test_what_must_be_known_beside_the_figures_is_said() -> None:
     assert decode_result(encode_result(result)) == result
 
 
+def test_a_busy_host_is_named() -> None:
+    assert "host gave 24%" in "".join(notes(measured(1, stolen=0.24))) and "host" not in "".join(notes(measured(1)))
+
+
 def test_the_second_in_which_deletes_run_out_of_objects_is_no_slow_one() -> None:
     one = measured(770, seconds=1.1, series=[Second(0.0, 700, 0, 0), Second(1.0, 70, 0, 0)])
     assert any("median 700, slowest 700" in line for line in notes(one))
