@@ -18,7 +18,7 @@ from objstore.wire.messages import Reply
 from tests.sim.register_model import KEY, Held
 
 if TYPE_CHECKING:
-    from tests.sim.explorer import World
+    from tests.sim.register_world import World
 
 _ALL = b"\xff" * 16
 CONFIRM_STEPS = 20

@@ -17,7 +17,7 @@ from objstore.wire.messages import RegRefused, Reply
 from tests.sim.register_model import KEY, Acceptor, Answer, Held
 
 if TYPE_CHECKING:
-    from tests.sim.explorer import World
+    from tests.sim.register_world import World
 
 Steps = Generator[None, None, bool]
 SETTLE_STEPS = 200

@@ -18,7 +18,7 @@ from tests.sim import register_history as history
 from tests.sim.register_history import APPEND, DELETE, EVEN, KEEP, NEW, READ, SETTLE, Op
 
 if TYPE_CHECKING:
-    from tests.sim.explorer import World
+    from tests.sim.register_world import World
 
 Machine: TypeAlias = ReadRound | WriteRound | ShortWrite
 

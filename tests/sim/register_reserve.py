@@ -17,7 +17,7 @@ from objstore.register.proposer import Promised, forgotten
 from objstore.wire.messages import Reply
 
 if TYPE_CHECKING:
-    from tests.sim.explorer import World
+    from tests.sim.register_world import World
 
 COMMIT_STEPS = 20
 

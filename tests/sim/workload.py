@@ -18,6 +18,7 @@ from objstore.model.errors import (
     NoSuchKey,
     ObjstoreError,
     PreconditionFailed,
+    Superseded,
     Unavailable,
 )
 from tests.sim.cluster import Gone, SimCluster
@@ -207,7 +208,7 @@ class Workload:
         return data
 
     async def copy(self, gateway: str, key: str) -> None:
-        """Read one key, write the same bytes to another."""
+        """Read one key, write the same bytes to another, or to itself."""
         info = await self.head(gateway, key)
         if info is None:
             return
@@ -215,7 +216,20 @@ class Workload:
             data = await self.history.run("get", gateway, lambda engine: read_all(engine, info))
         except (*UNKNOWN, NoSuchKey):
             return
-        await self.put(gateway, KEYS[self.cluster.random.randrange(self.keys)], data)
+        target = KEYS[self.cluster.random.randrange(self.keys)]
+        if target != key or not await self._renew(gateway, info):
+            await self.put(gateway, target, data)
+
+    async def _renew(self, gateway: str, info: ObjectInfo) -> bool:
+        """A copy to itself that takes over the blobs: it changes no ETag, so it is a read. False: it takes a put."""
+        start = self.history.now()
+        try:
+            made = await self.history.run("put", gateway, lambda engine: engine.renew_object(info, {}, {}, ALWAYS))
+        except (*UNKNOWN, Superseded):
+            return True
+        if made is not None:
+            self._record(info.key, Op("read", start, self.history.now(), made.etag))
+        return made is not None
 
     async def count(self, gateway: str) -> None:
         """Compare and swap: nobody may count from a value that is not the newest."""

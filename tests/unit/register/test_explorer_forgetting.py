@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.explorer import World
+from tests.sim.register_world import World
 
 
 def explore(seeds: range, bug: str = "") -> tuple[int, str] | None:
