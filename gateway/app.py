@@ -153,8 +153,10 @@ class Gateway:
         assert looking is not None
         if self.draining or looking.task.cancelled():
             return None
-        is_found = looking.task.exception() is None
-        answer = self._ready.of(begun.asked, looking.bucket, looking.task.result()) if is_found else None
+        if (missing := looking.task.exception()) is not None:
+            answer = self._ready.of_missing(begun.asked, looking.bucket, missing)
+        else:
+            answer = self._ready.of(begun.asked, looking.bucket, looking.task.result())
         if answer is None:
             return msgspec.structs.replace(begun, body=b"")
         self.let_go(connection)
@@ -175,12 +177,14 @@ class Gateway:
         if answer.forwarded_for:
             remote = self._proxies.behind(remote, answer.forwarded_for)
         request_id, seconds = self._new_id(), self.settings.clock.monotonic() - began
+        response = answer.render(request_id, now_ms)
         self.traffic.count(answer.operation, answer.status, seconds, seconds, 0, answer.length)
         access_log.write(
             logging.INFO, now_ms, request_id, remote, answer.auth.access_key, answer.method, answer.path,
             answer.operation, answer.status, seconds=seconds, bytes_out=answer.length,
+            error=answer.error.code if answer.error is not None else "",
         )  # fmt: skip
-        return answer.render(request_id, now_ms)
+        return response
 
     async def handle(self, request: web.BaseRequest, begun: Begun | None = None) -> web.StreamResponse:
         """`begun`: what `at_once` has made of this request. Never raises, except cancellation."""

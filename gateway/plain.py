@@ -1,4 +1,4 @@
-"""Plain requests: a GET, HEAD, PUT or DELETE of an object, understood and authenticated from its bytes, without parser.
+"""Plain requests: those that come by the thousand (`OPERATIONS`), understood and authenticated without parser.
 
 Plain is a whole head of HTTP/1.1 in visible ASCII, with no header twice and none that bears on body or connection, but
 for the length of a PUT: what every parser reads alike. It is not signed, or with a permanent key. Nothing is refused
@@ -39,6 +39,10 @@ from gateway.s3.sigv4 import (
 from gateway.s3.target import Query, Target, effective_headers, parse_target
 from gateway.settings import GatewaySettings
 
+OPERATIONS: Final = (
+    Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.PUT_OBJECT, Operation.DELETE_OBJECT, Operation.UPLOAD_PART,
+    Operation.LIST_OBJECTS, Operation.LIST_OBJECTS_V2, Operation.LIST_OBJECT_VERSIONS, Operation.HEAD_BUCKET,
+)  # fmt: skip
 FORMS_MAX: Final = 1024  # some 3 KB each, 25 at most
 CALL_ID: Final = "amz-sdk-invocation-id"  # SDKs number their calls, and some sign the number
 
@@ -49,7 +53,6 @@ _GAP: Final = "-"  # in its place
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
 _SIGNATURE_CHARS: Final = 64
-_OPERATIONS: Final = (Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.PUT_OBJECT, Operation.DELETE_OBJECT)
 _LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
 _NOT_PLAIN: Final = frozenset(
     ("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1", "expect", ORIGIN, TOKEN)
@@ -70,8 +73,8 @@ class Reading(msgspec.Struct, frozen=True, gc=False):
 class _Form(msgspec.Struct, frozen=True):
     query: Query
     headers: Mapping[str, str]  # as they came
-    all_headers: Mapping[str, str]
-    operation: Operation
+    all_headers: dict[str, str]
+    operations: dict[bool, Operation]  # as far as it was asked: whether the path names a key
     claim: Claim | None  # None: not signed
 
 
@@ -105,10 +108,17 @@ class PlainRequests:
             return None
         headers, claim = form.headers, form.claim
         _, _, bucket, key, virtual_host, _ = parse_target(path, headers["host"], self._settings.domain)
-        if bucket is None or key is None:
+        if bucket is None:
             return None
         check_bucket_name(bucket)
-        check_key(key)
+        if key is not None:
+            check_key(key)
+        operation = form.operations.get(key is not None)
+        if operation is None:
+            operation = route(method, bucket, key, form.query, form.all_headers, signed=claim is not None)
+            if operation not in OPERATIONS:
+                return None
+            form.operations[key is not None] = operation
         target = Target(path, form.query, bucket, key, virtual_host)
         if claim is None:
             auth, caller = anonymous(headers), NOBODY
@@ -125,7 +135,7 @@ class PlainRequests:
             if len(self._forms) >= FORMS_MAX:
                 self._forms.clear()
             self._forms[name] = form
-        return Reading(method, target, form.all_headers, auth, caller, form.operation)
+        return Reading(method, target, form.all_headers, auth, caller, operation)
 
 
 def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
@@ -143,9 +153,8 @@ def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
         check_stranger(query)
     if rest.count(_SIGNED) != (claim is not None) or (claim is not None and claim.signature != signature):
         return None
-    operation = route(method, "any", "key", query, all_headers, signed=claim is not None)
     check_expected_owner(all_headers)
-    return _Form(query, headers, all_headers, operation, claim) if operation in _OPERATIONS else None
+    return _Form(query, headers, all_headers, {}, claim)
 
 
 def _headers(method: str, block: str) -> dict[str, str] | None:

@@ -6,7 +6,7 @@ never by the gateway before it. Names and keys arrive checked (`gateway.s3.names
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Mapping, Sequence
 from math import inf
 from typing import Protocol, TypeAlias
 
@@ -26,6 +26,7 @@ from objstore.engine.types import (
 )
 from objstore.engine.watching import Watch
 from objstore.model import notification
+from objstore.model.errors import NotFound
 from objstore.model.identity import Identity, RoleIdentity, Session
 from objstore.model.records import NO_LOCK, BucketState, Lock, ObjectVersion
 from objstore.model.sealed import Sealed
@@ -118,8 +119,8 @@ class Engine(Protocol):
         object, and it is made with these `headers` and `tags`. `finish` gives the checksums of the whole.
         InvalidWriteOffset, TooManyParts, NotAppendable (versioned)."""
 
-    def watch(self, bucket: str, key: str, version_id: str | None = None) -> tuple[ObjectInfo, Watch] | None:
-        """What `head_object` says. None: it raises; or that, or a change of it, could not be told without waiting."""
+    def watch(self, bucket: str, key: str, version_id: str | None = None) -> tuple[ObjectInfo | NotFound, Watch] | None:
+        """What `head_object` says, or raises. None: that, or a change of it, could not be told without waiting."""
 
     def is_unchanged(self, watch: Watch) -> bool:
         """True: `head_object`, and `get_bucket` without `fresh`, say now what they have said since the watch began."""
@@ -175,6 +176,10 @@ class Engine(Protocol):
         came_at: float = inf,
     ) -> Deleted:
         """`bypass`: governance retention does not count. `came_at`: see `put_object`. ObjectLocked."""
+
+    async def listed(self, bucket: str, question: Hashable, make: Callable[[], Awaitable[bytes]]) -> bytes:
+        """What `make` makes, of nothing but `question` and lists of the bucket's objects or versions; or what it made
+        for an equal question, while these are the same."""
 
     async def list_objects(
         self, bucket: str, *, prefix: str = "", delimiter: str = "", after: str = "", limit: int = 1000

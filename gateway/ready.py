@@ -5,7 +5,8 @@ and the answer to a URL that comes again, byte for byte, is kept.
 INV-30: a ready answer is the one that the handler would make now. It is made by the same functions, and follows from
 the request, from who is behind its key, from bucket and object, and from circumstances. The first is the name under
 which it is kept; the next are looked at each time before it is sent. Of circumstances only whether the signature is
-valid may count: what a policy with conditions decides is left to the handler, as is what is encrypted, and every error.
+valid may count: what a policy with conditions decides is left to the handler, as is what is encrypted, and every error
+but that there is no such key. That answer is never kept.
 """
 
 from __future__ import annotations
@@ -17,31 +18,32 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from gateway.handlers.access import may_always_read
+from gateway.handlers.access import may_always_know, may_always_read
 from gateway.handlers.callers import NOBODY, Caller, known_caller
 from gateway.handlers.lifecycle import expiration_in
-from gateway.handlers.responses import SERVER, shown_path
+from gateway.handlers.responses import SERVER, XML_TYPE, shown_path
 from gateway.plain import Reading
 from gateway.port import Engine
 from gateway.s3 import acls
 from gateway.s3.answers import http_date
-from gateway.s3.errors import S3Error
+from gateway.s3.errors import S3Error, from_model, render_error
 from gateway.s3.reads import describe
 from gateway.s3.sigv4 import Auth, check_time
 from gateway.settings import GatewaySettings
 from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.engine.watching import Watch
+from objstore.model.errors import NoSuchKey, NotFound
 from objstore.model.limits import MIB
-from objstore.model.turnover import Turnover
+from objstore.model.turnover import Comers, Turnover
 
 BYTES_MAX: Final = 64 * MIB  # where the settings allow no more
-SEEN_MAX: Final = 1 << 16  # requests of which it is known that they came; some 70 bytes each
 UNUSED_MS: Final = 30_000  # then an answer makes room for any other: most URLs are signed anew some time
 _OBJECTS_BYTES: Final = 1200  # what Python needs for an answer besides the bytes in it
 _BEGINNINGS: Final = {
     status: f"HTTP/1.1 {status} {reason}\r\nServer: {SERVER}\r\n"
     for status, reason in ((200, "OK"), (206, "Partial Content"), (304, "Not Modified"))
 }
+_NOT_FOUND: Final = f"HTTP/1.1 404 Not Found\r\nServer: {SERVER}\r\nContent-Type: {XML_TYPE}\r\n"
 
 
 class Answer(msgspec.Struct, gc=False):
@@ -55,8 +57,13 @@ class Answer(msgspec.Struct, gc=False):
     path: str
     status: int
     length: int
+    error: S3Error | None = None  # its document has the id, so `render` makes it, once
 
     def render(self, request_id: str, now_ms: int) -> bytes:
+        if self.error is not None and self.method == "GET":
+            self.body = render_error(self.error, resource=self.path, request_id=request_id)
+            self.length = len(self.body)
+            self.head += f"Content-Length: {self.length}\r\n"
         return f"{self.head}x-amz-request-id: {request_id}\r\nDate: {http_date(now_ms)}\r\n\r\n".encode() + self.body
 
 
@@ -90,7 +97,7 @@ class ReadyAnswers:
     def __init__(self, engine: Engine, settings: GatewaySettings) -> None:
         self._engine = engine
         self._settings = settings
-        self._seen: set[int] = set()  # hashes of requests
+        self._comers = Comers()
         self._answers: OrderedDict[bytes, _Kept] = OrderedDict()  # the oldest first
         self._bytes = 0
         self._turnover = Turnover()
@@ -119,7 +126,8 @@ class ReadyAnswers:
     def make(self, request: bytes, asked: Reading, now_ms: int, *, may_wait: bool) -> Answer | Looking | None:
         """`asked`: what the request says. None: it has to be handled."""
         bucket, key, version_id = asked.target.bucket, asked.target.key, asked.target.query.get("versionId")
-        assert bucket is not None and key is not None
+        if bucket is None or key is None:
+            return None
         watched = self._engine.watch(bucket, key, version_id)
         if watched is None:
             known = self._engine.peek_bucket(bucket) if may_wait else None
@@ -127,6 +135,8 @@ class ReadyAnswers:
                 return None
             return Looking(known, asyncio.create_task(self._engine.head_object(bucket, key, version_id)))
         info, watch = watched
+        if isinstance(info, NotFound):
+            return self.of_missing(asked, watch.bucket, info) if _may_read(asked, watch.bucket, "") else None
         if not _may_read(asked, watch.bucket, info.headers.get(acls.STORED, "")):
             return None
         answer = self.of(asked, watch.bucket, info)
@@ -134,7 +144,7 @@ class ReadyAnswers:
             found: asyncio.Future[ObjectInfo] = asyncio.get_running_loop().create_future()
             found.set_result(info)
             return Looking(watch.bucket, found)
-        if (asked.auth.presigned or asked.caller is NOBODY) and self._came_before(request):
+        if (asked.auth.presigned or asked.caller is NOBODY) and self._comers.came_before(xxh3_64_intdigest(request)):
             self._keep(request, answer, watch, now_ms)
         return answer
 
@@ -162,15 +172,15 @@ class ReadyAnswers:
             asked.method, shown_path(target.path), status, length,
         )  # fmt: skip
 
-    def _came_before(self, request: bytes) -> bool:
-        """What comes only once is to take nobody's room."""
-        digest = xxh3_64_intdigest(request)
-        if digest in self._seen:
-            return True
-        if len(self._seen) >= SEEN_MAX:
-            self._seen.clear()
-        self._seen.add(digest)
-        return False
+    def of_missing(self, asked: Reading, bucket: BucketInfo, missing: BaseException) -> Answer | None:
+        """As `of`, where `head_object` has raised."""
+        is_same = self._engine.peek_bucket(bucket.name) is bucket  # it was read anew, and its policy with it
+        if type(missing) is not NoSuchKey or not is_same or not may_always_know(asked.caller, bucket):
+            return None
+        return Answer(
+            asked.auth, asked.caller, _NOT_FOUND, b"", asked.operation.value, asked.headers.get("x-forwarded-for", ""),
+            asked.method, shown_path(asked.target.path), 404, 0, from_model(missing),
+        )  # fmt: skip
 
     def _keep(self, request: bytes, answer: Answer, watch: Watch, now_ms: int) -> None:
         weight = len(request) + len(answer.head) + len(answer.body) + len(answer.path) + watch.weight + _OBJECTS_BYTES

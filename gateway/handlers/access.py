@@ -263,6 +263,15 @@ def may_always_read(
     return True
 
 
+def may_always_know(caller: Caller, bucket: BucketInfo) -> bool:
+    """True: `Access.may_know` would pass. Only of one who `may_always_read` here, so that no policy has conditions."""
+    if caller.is_root:
+        return True
+    need = Need("s3:ListBucket", bucket.name)
+    decision, _ = _by_policies(caller, Request(need.action, need.resource, caller.principal, {}), *_policy_of(bucket))
+    return decision is not None and bool(decision.allowed)
+
+
 def _by_policies(
     caller: Caller, request: Request, of_bucket: Policy | None, block: PublicAccessBlock
 ) -> tuple[Decision | None, str]:

@@ -1,4 +1,4 @@
-"""The body of an object on its way to a client: as fast as that takes it, and with little waiting in between."""
+"""A long body on its way to a client: as fast as that takes it, and with little waiting in between."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from aiohttp import web
 
 from gateway.handlers.call import Call
-from gateway.handlers.responses import Sent, Whole
+from gateway.handlers.responses import XML_TYPE, Sent, Whole, xml
 from objstore.engine.frozen import Frozen, frozen_of
 from objstore.ports import Buffer
 
@@ -37,6 +37,15 @@ async def stream(
         return response
     finally:
         await close_iterator(body)
+
+
+async def long_xml(call: Call, document: bytes) -> web.StreamResponse:
+    """As `xml`, for a request that may be unparsed: it stays in flight while its client is slow. Raises as `stream`."""
+    if len(document) <= WHOLE_BYTES_MAX:
+        return xml(document)
+    response = Sent(200, {"Content-Type": XML_TYPE}, length=len(document))
+    await _Download(call, response).send(document)
+    return response
 
 
 class _Download:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from aiohttp import web
 
 from gateway.handlers.call import Call
+from gateway.handlers.downloads import long_xml
 from gateway.handlers.encryption import check_upload_key
 from gateway.handlers.lifecycle import abort_headers
 from gateway.handlers.responses import xml
+from gateway.port import Engine
 from gateway.s3 import answers, encryption, listing
 from gateway.s3.owners import OWNER
 from objstore.model.sealed import BY_CLIENT
@@ -17,31 +20,41 @@ from objstore.model.sealed import BY_CLIENT
 
 async def list_objects(call: Call) -> web.StreamResponse:
     params = listing.objects_params(call.target.query)
+    make = partial(_objects, call.engine, call.bucket, params)
+    return await long_xml(call, await call.engine.listed(call.bucket, params, make))
+
+
+async def _objects(engine: Engine, bucket: str, params: listing.ObjectsParams) -> bytes:
     if params.limit == 0:
-        await call.engine.get_bucket(call.bucket)
+        await engine.get_bucket(bucket)
         page = listing.EMPTY_OBJECTS
     else:
-        page = await call.engine.list_objects(
-            call.bucket, prefix=params.prefix, delimiter=params.delimiter, after=params.after, limit=params.limit
+        page = await engine.list_objects(
+            bucket, prefix=params.prefix, delimiter=params.delimiter, after=params.after, limit=params.limit
         )
-    return xml(answers.list_objects(call.bucket, params, page, OWNER))
+    return answers.list_objects(bucket, params, page, OWNER)
 
 
 async def list_versions(call: Call) -> web.StreamResponse:
     params = listing.versions_params(call.target.query)
+    make = partial(_versions, call.engine, call.bucket, params)
+    return await long_xml(call, await call.engine.listed(call.bucket, params, make))
+
+
+async def _versions(engine: Engine, bucket: str, params: listing.VersionsParams) -> bytes:
     if params.limit == 0:
-        await call.engine.get_bucket(call.bucket)
+        await engine.get_bucket(bucket)
         page = listing.EMPTY_VERSIONS
     else:
-        page = await call.engine.list_versions(
-            call.bucket,
+        page = await engine.list_versions(
+            bucket,
             prefix=params.prefix,
             delimiter=params.delimiter,
             after_key=params.after_key,
             after_version=params.after_version,
             limit=params.limit,
         )
-    return xml(answers.list_versions(call.bucket, params, page, OWNER))
+    return answers.list_versions(bucket, params, page, OWNER)
 
 
 async def list_parts(call: Call) -> web.StreamResponse:

@@ -189,7 +189,7 @@ _FROM_MODEL: Mapping[type[model.ObjstoreError], str] = {
 
 def from_model(error: model.ObjstoreError) -> S3Error:
     """The S3 form of an error of the engine. A 500 keeps its reason to the log: it names disks and nodes."""
-    code = next(_FROM_MODEL[kind] for kind in type(error).__mro__ if kind in _FROM_MODEL)
+    code = next(filter(None, map(_FROM_MODEL.get, type(error).__mro__)))
     if isinstance(error, model.WrongMD5):  # AWS: the one in hex, the other in base64
         calculated = base64.b64encode(error.calculated).decode()
         return S3Error(code, str(error), extra={"ExpectedDigest": error.expected.hex(), "CalculatedDigest": calculated})

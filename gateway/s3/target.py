@@ -7,7 +7,7 @@ space, as HTML forms write it. What is not UTF-8 after decoding is refused, neve
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from functools import cached_property, lru_cache
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
@@ -42,7 +42,7 @@ class Query(dict[str, str]):
     @staticmethod
     def parse(raw: str) -> Query:
         """The part of the request target after '?'. S3Error InvalidURI."""
-        return _parsed(raw) if len(raw) <= _QUERY_MEMO_CHARS_MAX else Query(_pairs(raw))
+        return _parsed(raw) if len(raw) <= _QUERY_MEMO_CHARS_MAX else Query(map(_pair, filter(None, raw.split("&"))))
 
     def __repr__(self) -> str:
         return f"Query({self.pairs!r})"
@@ -64,16 +64,17 @@ class Query(dict[str, str]):
         return found
 
 
-def _pairs(raw: str) -> Iterator[tuple[str, str]]:
-    for field in raw.split("&"):
-        if field:
-            name, _, value = field.replace("+", " ").partition("=")
-            yield percent_decode(name), percent_decode(value)
+def _pair(field: str) -> tuple[str, str]:
+    name, _, value = field.replace("+", " ").partition("=")
+    return percent_decode(name), percent_decode(value)
+
+
+_known_pair = _MEMO(_pair)
 
 
 @_MEMO
 def _parsed(raw: str) -> Query:
-    return Query(_pairs(raw))
+    return Query(map(_known_pair, filter(None, raw.split("&"))))
 
 
 class Target(NamedTuple):

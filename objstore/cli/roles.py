@@ -159,8 +159,9 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
         has_share=directory.gives_share,
     )
     stack.push_async_callback(service.close)
-    if (shared := stack.enter_context(offered(service.id, board.FORMAT, board.WORDS, disk.lock()))) is not None:
-        service.show_changes_on(shared)
+    shared = stack.enter_context(offered(service.id, board.FORMAT, service.board_words, disk.lock()))
+    if shared is not None:
+        service.show_on(shared)
     context.exporter.add_node(service)
     service.coordinator_away_ms = lambda: directory.away_ms
     steering = asyncio.create_task(follow(link.coordinator, SCRUB_CONTROL_KEY, partial(_steer_scrub, service)))

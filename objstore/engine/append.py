@@ -23,10 +23,11 @@ from objstore.codec.sealing import plain_size
 from objstore.engine.announcing import announcement
 from objstore.engine.buckets import Buckets
 from objstore.engine.conditions import check
+from objstore.engine.infos import info_of
 from objstore.engine.keystate import born_of, current, placed, settled_state, written
 from objstore.engine.movestate import borrowed_from, homes_of
 from objstore.engine.moving import ObjectKeys
-from objstore.engine.objects import Objects, Stored, info_of
+from objstore.engine.objects import Objects, Stored
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ALWAYS, ObjectInfo, WriteCondition
 from objstore.engine.writing import BlobWriter

@@ -108,6 +108,14 @@ class Buckets:
         known = self._cache.get(name)
         return known.info if known is not None and self._clock.monotonic() < known.until else None
 
+    def is_current(self, bucket: BucketInfo) -> bool:
+        """True: `info` would find it so now. False: it may not, or would have to wait."""
+        now, value = self._clock.monotonic(), self._registers.peek(bucket_key(bucket.name))
+        if value is None:
+            return False
+        self._learn(bucket.name, now, value)
+        return self.peek(bucket.name) is bucket
+
     def ask(self, name: str, since: float = inf) -> asyncio.Future[BucketState | None]:
         """For the bucket as it is at some moment from now on, or after `since` (monotonic seconds) if that is past: one
         look then serves all writes that came, or were committed, together. See `told` and `leave`."""

@@ -12,6 +12,7 @@ from typing import cast
 from objstore.engine.adopting import Adoption
 from objstore.engine.append import Appends
 from objstore.engine.buckets import Buckets
+from objstore.engine.listed import Listed
 from objstore.engine.lists import Lists
 from objstore.engine.metering import Guarded, Metered
 from objstore.engine.moving import ObjectKeys
@@ -71,6 +72,7 @@ class Operations:
         self.renew_object = Renewals(keys, self._buckets, objects).renew
         self.read = objects.read
         self.delete_object = objects.delete
+        self.listed = Listed(self._buckets, registers.still).get
         self.list_objects = lists.objects
         self.list_versions = lists.versions
         self.create_upload = uploads.create

@@ -16,7 +16,6 @@ from typing import TypeVar
 import msgspec
 
 from objstore.codec import secrets, session_tokens
-from objstore.engine.lists import after_prefix
 from objstore.engine.recent import Recent
 from objstore.engine.registers import Registers
 from objstore.model.errors import Conflict, InvalidRequest, NotFound, Unavailable
@@ -31,7 +30,7 @@ from objstore.model.identity import (
     User,
 )
 from objstore.model.ids import SYSTEM_BUCKET
-from objstore.model.records import ListEntry, RegisterKey, Space, encode
+from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, encode
 from objstore.ports import Clock, Random
 from objstore.register.change import Outcome, body_of
 

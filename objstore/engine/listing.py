@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from operator import itemgetter
 from typing import TypeAlias
 
@@ -49,6 +49,7 @@ class BucketScan:
         bucket: BucketId,
         space: Space,
         *,
+        among: Collection[int],
         start: bytes = b"",
         end: bytes = b"",
         expect: int = limits.LIST_PAGE_MAX,
@@ -56,15 +57,16 @@ class BucketScan:
         known: Known | None = None,
         still: Still | None = None,
     ) -> None:
+        """`among`: the partitions that may have something in this range."""
         partitions = peers.topology.partitions_of(bucket)
         self._peers = peers
-        self._shards = sum(partitions.values())
+        self._shards = sum([partitions[partition] for partition in among]) or 1
         self._range = Range(bucket, space, end, _page_size(expect, self._shards), partitions, rollup)
         self._expect = expect
         self._known = known
         self._still = still
         self._given = 0  # pairs, so far
-        self._parts = [_PartitionScan(read, peers, self._range, partition, start) for partition in partitions]
+        self._parts = [_PartitionScan(read, peers, self._range, partition, start) for partition in among]
         self._ready: list[Pair] = []
         self._at = 0  # of the next one in `_ready`
 

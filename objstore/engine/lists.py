@@ -7,16 +7,17 @@ more are read, many at once.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from itertools import dropwhile
 
 from objstore.engine.buckets import Buckets
 from objstore.engine.keystate import NULL, shown_checksum, shown_id, state_of
-from objstore.engine.listing import BucketScan
+from objstore.engine.listing import BucketScan, Pair
 from objstore.engine.registers import Registers
 from objstore.engine.types import ObjectPage, VersionEntry, VersionPage
 from objstore.model import limits
 from objstore.model.ids import BucketId
-from objstore.model.records import ListEntry, RegisterKey, Space, decode, decode_entries
+from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, decode, decode_entries
 from objstore.register.change import body_of
 from objstore.register.scan import FLAT, Rollup
 
@@ -42,29 +43,10 @@ class Lists:
         bucket = await self._buckets.get(bucket_name, fresh=True)
         lead, start, rollup = prefix.encode(), after.encode(), _rollup(prefix, delimiter)
         first = max(lead, _after_token(start, lead, rollup)) if start else lead
-        page = ObjectPage([], [], [], False, "")
-        last = ""
         scan = self._registers.scan(
             bucket.id, Space.OBJECT, start=first, end=after_prefix(lead), expect=limit + 1, rollup=rollup
         )
-        if not delimiter:
-            return await _plain(scan, limit)
-        while (pair := await scan.next()) is not None:
-            name, listing = pair
-            entry = decode(listing, ListEntry)
-            if entry.hidden:
-                continue
-            if len(page.keys) + len(page.prefixes) >= limit:
-                return ObjectPage(page.keys, page.entries, page.prefixes, limit > 0, last)
-            if common := rollup.prefix_of(name):
-                last = common.decode()
-                page.prefixes.append(last)
-                scan.skip_to(after_prefix(common))
-            else:
-                last = name.decode()
-                page.keys.append(last)
-                page.entries.append(entry)
-        return page
+        return await _page(scan, limit, rollup)
 
     async def versions(
         self,
@@ -156,25 +138,49 @@ def _only_version(name: bytes, entry: ListEntry) -> list[VersionEntry]:
     return [VersionEntry(name.decode(), entry.version.hex() or NULL, True, entry.hidden, *one)]
 
 
-async def _plain(scan: BucketScan, limit: int) -> ObjectPage:
-    """A page without common prefixes, as many keys at a time as the scan has."""
+async def _page(scan: BucketScan, limit: int, rollup: Rollup) -> ObjectPage:
+    """As many keys at a time as the scan has before the next common prefix."""
     keys: list[str] = []
     entries: list[ListEntry] = []
-    while batch := await scan.batch():
+    prefixes: list[str] = []
+    is_truncated = False
+    while not is_truncated and (batch := await scan.batch()):
         at = 0
-        while at < len(batch):
-            some = batch[at : at + limit - len(keys) + FEW]  # one beyond the page tells that it is truncated
-            at += len(some)
-            shown = decode_entries([listing for _, listing in some])
-            if any([entry.hidden for entry in shown]):
-                some = [pair for pair, entry in zip(some, shown, strict=True) if not entry.hidden]
-                shown = [entry for entry in shown if not entry.hidden]
-            keys += [name.decode() for name, _ in some]
-            entries += shown
-            if len(keys) > limit:
-                del keys[limit:], entries[limit:]
-                return ObjectPage(keys, entries, [], limit > 0, keys[-1] if keys else "")
-    return ObjectPage(keys, entries, [], False, "")
+        while at < len(batch) and not is_truncated:
+            room = limit - len(keys) - len(prefixes)
+            name, listing = batch[at]
+            if not (common := rollup.prefix_of(name)):
+                some = _keys_from(batch, at, room + FEW, rollup)  # one beyond the page tells that it is truncated
+                at += len(some)
+                shown = decode_entries([listing for _, listing in some])
+                if any([entry.hidden for entry in shown]):
+                    some = [pair for pair, entry in zip(some, shown, strict=True) if not entry.hidden]
+                    shown = [entry for entry in shown if not entry.hidden]
+                is_truncated = len(some) > room
+                del some[room:], shown[room:]
+                keys += [name.decode() for name, _ in some]
+                entries += shown
+            elif decode(listing, ListEntry).hidden:
+                at += 1
+            elif room:
+                prefixes.append(common.decode())
+                at = bisect_left(batch, (behind := after_prefix(common),), at)
+                if at == len(batch):
+                    scan.skip_to(behind)
+            else:
+                is_truncated = True
+    last = max(keys[-1:] + prefixes[-1:]) if is_truncated and limit else ""  # code points are in the order of UTF-8
+    return ObjectPage(keys, entries, prefixes, bool(last), last)
+
+
+def _keys_from(batch: list[Pair], at: int, most: int, rollup: Rollup) -> list[Pair]:
+    """Up to the next that stands under a common prefix."""
+    delimiter, depth = rollup
+    if delimiter:
+        for end in range(at, min(at + most, len(batch))):
+            if batch[end][0].find(delimiter, depth) >= 0:
+                return batch[at:end]
+    return batch[at : at + most]
 
 
 def _marker(versions: list[VersionEntry], last: VersionEntry) -> str:
@@ -205,13 +211,6 @@ def _older(versions: list[VersionEntry], marker: str) -> list[VersionEntry]:
 
 def _rank(version: VersionEntry) -> str:
     return f"{version.modified_ms:012x}" if version.version_id == NULL else version.version_id
-
-
-def after_prefix(prefix: bytes) -> bytes:
-    """The smallest name above every name with this prefix; b"" if there is none. Only the empty prefix of UTF-8 has
-    none, for no byte of UTF-8 is 0xff."""
-    stripped = prefix.rstrip(b"\xff")
-    return stripped[:-1] + bytes((stripped[-1] + 1,)) if stripped else b""
 
 
 def _after_token(start: bytes, lead: bytes, rollup: Rollup) -> bytes:

@@ -47,7 +47,7 @@ class Metered:
     def __init__(self, registers: Registers, quotas: Quotas) -> None:
         self._registers = registers
         self._quotas = quotas
-        self.read, self.id_ms = registers.read, registers.id_ms
+        self.read, self.is_absent, self.id_ms = registers.read, registers.is_absent, registers.id_ms
         self.scan, self.scan_all = registers.scan, registers.scan_all
 
     def change(

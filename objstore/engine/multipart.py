@@ -20,9 +20,9 @@ import msgspec
 
 from objstore.engine.announcing import announcement
 from objstore.engine.buckets import Buckets
+from objstore.engine.infos import info_of
 from objstore.engine.keystate import attempt_of, made_by, state_of, turned, with_attempt, without_attempts
-from objstore.engine.lists import after_prefix
-from objstore.engine.objects import BecameVersioned, Objects, info_of
+from objstore.engine.objects import BecameVersioned, Objects
 from objstore.engine.registers import Registers
 from objstore.engine.sealing import Unseal
 from objstore.engine.types import (
@@ -58,6 +58,7 @@ from objstore.model.records import (
     Retired,
     Space,
     UploadState,
+    after_prefix,
     decode,
     encode,
     part_name,
@@ -399,8 +400,12 @@ class Multipart:
 
         return await self._registers.change(upload_key(bucket, key.encode(), upload), change) == b"done"
 
+    async def _body(self, key: RegisterKey) -> bytes:
+        """It has no data; but only what is read with them shares messages and is kept, and it will be read again."""
+        return body_of(await self._registers.read(key, with_data=True))
+
     async def _upload(self, bucket: BucketId, key: str, upload: bytes) -> UploadState:
-        body = body_of(await self._registers.read(upload_key(bucket, key.encode(), upload)))
+        body = await self._body(upload_key(bucket, key.encode(), upload))
         if not body:
             raise _no_upload(upload.hex())
         return decode(body, UploadState)
@@ -419,9 +424,8 @@ class Multipart:
         )
         parts: list[PartState] = []
         for i in range(0, len(found), 64):
-            reads = (self._registers.read(RegisterKey(bucket, Space.PART, name)) for name, _ in found[i : i + 64])
-            bodies = [body_of(value) for value in await asyncio.gather(*reads)]
-            parts += [decode(body, PartState) for body in bodies if body]
+            reads = (self._body(RegisterKey(bucket, Space.PART, name)) for name, _ in found[i : i + 64])
+            parts += [decode(body, PartState) for body in await asyncio.gather(*reads) if body]
         return parts
 
 

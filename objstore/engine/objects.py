@@ -13,6 +13,7 @@ from objstore.engine.announcing import Announcement, announcement
 from objstore.engine.buckets import ENABLED, Buckets, leave
 from objstore.engine.conditions import check
 from objstore.engine.exact import ExactReader, whole
+from objstore.engine.infos import info_in, info_of, wanted_version
 from objstore.engine.keystate import (
     NULL,
     amended,
@@ -23,9 +24,7 @@ from objstore.engine.keystate import (
     current,
     find,
     has_inline_room,
-    inline_piece,
     made_by,
-    newest,
     placed,
     removed,
     settled_state,
@@ -45,11 +44,7 @@ from objstore.model.bucketconfig import migration_of
 from objstore.model.context import current_origin
 from objstore.model.errors import (
     Conflict,
-    DeletedHere,
-    IsDeleteMarker,
-    NoSuchKey,
     NoSuchUpload,
-    NoSuchVersion,
     NotFound,
     QuorumLost,
     WrongMD5,
@@ -61,7 +56,6 @@ from objstore.model.records import (
     NO_LOCK,
     Attempt,
     BucketState,
-    KeyState,
     Lock,
     ObjectVersion,
     RegisterKey,
@@ -345,7 +339,7 @@ class Objects:
 
         def change(body: bytes) -> Outcome:
             state = settled_state(body)
-            found = _wanted(state, bucket_name, key, version_id)
+            found = wanted_version(state, bucket_name, key, version_id)
             after = edit(found)
             new = tell.of(amended(state, found, after), event, after, now)
             return turned(state, new, shown_id(after).encode())
@@ -419,65 +413,16 @@ class Objects:
             new = tell.of(removed(state, old, now, migration), removed_event, old, now)
             return written(state, new, result=_did(old, marker=False))
 
-        did = await self._keys.change(_key(bucket.id, key), change)
+        register = _key(bucket.id, key)
+        if self._registers.is_absent(register) and change(b"").body is None:
+            return Deleted()
+        did = await self._keys.change(register, change)
         self._nudge(bucket.id, tell, removed_event, marked_event)
         return msgspec.msgpack.decode(did, type=Deleted) if did else Deleted()
 
 
 def _kept_size(size: int, sealing: Sealing | None) -> int:
     return sealed_size(size) if sealing is not None else size
-
-
-def _wanted(state: KeyState, bucket: str, key: str, version_id: str | None) -> ObjectVersion:
-    """The newest version, or the one that is named."""
-    if version_id is None:
-        found = newest(state)
-        if found is None:
-            text = f"there is no object {key!r} in bucket {bucket!r}"
-            raise DeletedHere(text, state.gone) if state.gone else NoSuchKey(text)
-        if found.marker:
-            raise IsDeleteMarker(f"the object {key!r} in bucket {bucket!r} was deleted", shown_id(found))
-        return found
-    found = find(state, version_id)
-    if found is None:
-        raise NoSuchVersion(f"the object {key!r} in bucket {bucket!r} has no version {version_id}")
-    if found.marker:
-        text = f"version {version_id} of {key!r} is a delete marker; it can only be deleted"
-        raise IsDeleteMarker(text, version_id, named=True, modified_ms=found.modified_ms)
-    return found
-
-
-def info_in(
-    state: KeyState, data: bytes, bucket: str, key: str, version_id: str | None, *, versioned: bool
-) -> ObjectInfo:
-    """`data`: of the register. Raises as `Objects.head`."""
-    found = _wanted(state, bucket, key, version_id)
-    at, length = inline_piece(state, found)
-    return info_of(bucket, key, found, data[at : at + length], latest=found is state.versions[0], versioned=versioned)
-
-
-def info_of(
-    bucket: str, key: str, version: ObjectVersion, data: bytes, *, latest: bool = True, versioned: bool = False
-) -> ObjectInfo:
-    return ObjectInfo(
-        bucket,
-        key,
-        shown_id(version),
-        version.size,
-        version.etag,
-        version.modified_ms,
-        version.headers,
-        version.parts,
-        version.blobs,
-        data,
-        version.tags,
-        version.lock,
-        latest,
-        versioned,
-        version.sealed,
-        version.part_checksums,
-        version.version_id,
-    )
 
 
 class BecameVersioned(Conflict):

@@ -3,7 +3,7 @@
 First by that of the whole partition, which acceptors know without reading a row. Where these differ, because something
 is being written there or was missed, by that of the page; where these differ too, the caller compares whole pages.
 Partitions share nodes, so each node is asked once for all of them. What is known from lists before needs no replica
-that tells it, only the majority that vouches: by its boards, where it has done so by message a moment ago.
+that tells it, only the majority that vouches. Where the bucket holds still, that has vouched already (INV-32).
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ import xxhash
 
 from objstore.engine.known import Known
 from objstore.engine.peers import Peers
-from objstore.engine.still import Reported, Still
+from objstore.engine.still import Poll, Still
+from objstore.engine.tasks import Bell
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BucketId, NodeId
@@ -25,7 +26,7 @@ from objstore.model.records import Space
 from objstore.placement.topology import MetaView
 from objstore.register.quorum import QuorumTracker, Sets, majority_of, members
 from objstore.register.scan import FLAT, Rollup, after, agreed, vouches
-from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages
+from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, Reply
 
 HEDGE_S = 0.1
 _MEMORY = NodeId("")  # tells what is known; as it is no acceptor, it counts towards no majority
@@ -65,18 +66,61 @@ async def agreed_pages(
         for p, at in starts.items()
     }
     known = {partition: page for partition, page in found.items() if page}
-    is_all = len(known) == len(starts) and not _short(what, known)
-    if is_all and still and still.vouches(what.bucket, what.space, known):
-        return known
-    asking = _Asking(peers, what, starts, known)
-    pages = await _asked(asking, memory, deadline)
-    if still and (reported := asking.reported()):
-        still.keep(what.bucket, what.space, reported)
+    pages = await _by_poll(peers, what, starts, known, memory, still) if still else {}
+    if len(pages) == len(starts):
+        return pages
+    left = {partition: start for partition, start in starts.items() if partition not in pages}
+    known = {partition: page for partition, page in known.items() if partition in left}
+    pages |= await _asked(_Asking(peers, what, left, known), memory, deadline)
     if changed := {partition: starts[partition] for partition in known if partition not in pages}:
         for partition in changed:
             memory.forget(what.bucket, what.space, partition, what.rollup)
         pages |= await _asked(_Asking(peers, what, changed, {}), memory, deadline)
     return pages
+
+
+async def _by_poll(
+    peers: Peers, what: Range, starts: Starts, known: Mapping[int, Page], memory: Known, still: Still
+) -> dict[int, Page]:
+    """Pages that have the digest which a majority has now: those that are known, and those that one tells in time."""
+    poll = still.of_bucket(what.bucket, what.space)
+    if poll is None:
+        return {}
+    wholes = {partition: alike.whole for partition, alike in poll.alike.items()}
+    pages = {partition: page for partition, page in known.items() if page.whole == wholes.get(partition)}
+    begun = {partition: pages.pop(partition) for partition in _short(what, pages)}
+    unread = {p: after(begun[p]) if p in begun else at for p, at in starts.items() if p in wholes and p not in pages}
+    if unread:
+        told, late = await _told(peers, what, unread, poll)
+        still.note_slow(late)
+        read = {p: page for p, page in told.items() if page.whole == wholes[p]}
+        memory.add(what.bucket, what.space, what.end, unread, read, what.rollup)
+        pages |= {p: _joined(begun[p], page) if p in begun else page for p, page in read.items()}
+    return pages
+
+
+async def _told(peers: Peers, what: Range, starts: Starts, poll: Poll) -> tuple[dict[int, Page], list[NodeId]]:
+    """By their tellers; and who of these is late, when none has answered for HEDGE_S."""
+    asks: dict[NodeId, list[PageAsk]] = {}
+    for partition, start in starts.items():
+        ask = PageAsk(partition, poll.topology.meta_view(partition).tag, start, True, True, what.limit_of(partition))
+        asks.setdefault(poll.alike[partition].teller, []).append(ask)
+    pages: dict[int, Page] = {}
+    answered = Bell()
+
+    def hear(node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
+        asked = asks.pop(node)
+        if isinstance(reply, RegPaged):
+            pages.update(zip([ask.partition for ask in asked], reply.pages, strict=True))
+        answered.ring()
+
+    for node, its in tuple(asks.items()):
+        peers.send(node, RegPages(what.bucket, what.space, what.end, what.limit, its, *what.rollup), b"", hear)
+    awaited = 0
+    while asks and len(asks) != awaited:
+        awaited = len(asks)
+        await answered.wait(HEDGE_S)
+    return pages, list(asks)
 
 
 def _short(what: Range, known: Mapping[int, Page]) -> set[int]:
@@ -100,9 +144,7 @@ class _Asking:
         self._salt = xxhash.xxh3_64_intdigest(what.bucket + min(starts.values(), default=b""))
         self._short = _short(what, known)
         self.starts = {p: after(known[p]) if p in self._short else start for p, start in starts.items()}
-        self._topology, self._began = peers.topology, asyncio.get_running_loop().time()
-        self._views = {partition: self._topology.meta_view(partition) for partition in starts}
-        self._marks: dict[NodeId, int] = {}
+        self._views = {partition: peers.topology.meta_view(partition) for partition in starts}
         self._known = known
         self._pages = {p: {_MEMORY: known[p]} if p in known else {} for p in starts}
         self._told = {p: [_MEMORY] if p in known and p not in self._short else [] for p in starts}
@@ -131,12 +173,6 @@ class _Asking:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-
-    def reported(self) -> Reported | None:
-        """If every partition of the bucket was as it is known, by one question to each node that read nothing."""
-        if self._short or not self._patient or not len(self.agreed) == len(self._known) == len(self.what.shards):
-            return None
-        return Reported(self._topology, self._began, self._marks, {p: page.whole for p, page in self.agreed.items()})
 
     def _those_that_differ(self) -> Asks:
         """Who does not vouch for what was told, and was not asked of the page itself yet."""
@@ -180,7 +216,6 @@ class _Asking:
         except ObjstoreError:
             return
         assert isinstance(reply, RegPaged) and len(reply.pages) == len(asks), reply
-        self._marks[node] = reply.mark
         for ask, page in zip(asks, reply.pages, strict=True):
             self._pages[ask.partition][node] = page
             if ask.tell:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection
 from functools import partial
 from math import inf
 from typing import TypeAlias
@@ -18,25 +18,26 @@ from objstore.engine.batching import AcceptBatches, ReadBatches
 from objstore.engine.convoys import Convoys
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
-from objstore.engine.peers import Peers, ToldBy
+from objstore.engine.peers import Peers
 from objstore.engine.reserving import Reservations
+from objstore.engine.running import Machine, Running
 from objstore.engine.still import Still
 from objstore.engine.turns import Turns
 from objstore.engine.vouching import Vouching
 from objstore.model import limits
 from objstore.model.clock import ZERO, Ballot, BallotClock
 from objstore.model.cores import Starved, never_starved
-from objstore.model.errors import GivenUp, InsufficientStorage, ObjstoreError, QuorumLost
+from objstore.model.errors import GivenUp, InsufficientStorage, QuorumLost
 from objstore.model.ids import BucketId, NodeId
-from objstore.model.records import RegisterKey, Space, Value
+from objstore.model.records import ABSENT, RegisterKey, Space, Value
 from objstore.placement.topology import Topology
 from objstore.ports import Boards, Clock, Random
+from objstore.register.board import folder_around, name_of, name_of_folder
 from objstore.register.change import Change, Decision, apply
-from objstore.register.proposer import Done, Promised, ReadRound, Retry, Send, ShortWrite, Target, WriteRound
-from objstore.register.quorum import majority_first, members
+from objstore.register.proposer import Done, Promised, ReadRound, Retry, ShortWrite, Target, WriteRound
+from objstore.register.quorum import Sets, majority_first, members
 from objstore.register.scan import FLAT, Rollup
 from objstore.register.written import Written
-from objstore.wire.messages import RegAccepted, Reply
 
 HEDGE_S = 0.05  # the rest of the replicas is asked when a majority takes longer, and
 HEDGE_USUAL = 3.0  # longer than so many usual rounds, as more questions are no help to a loaded cluster;
@@ -46,10 +47,6 @@ BACKOFF_S = 0.004  # mean first pause after a lost race, doubled per loss
 BACKOFF_MAX_S = 0.25
 FEW_WRITES = 16  # see `Convoys`
 WAITING_TIMES = 1  # two convoys take turns: nodes store one while the gateway, which has as much to do, makes the other
-
-Machine: TypeAlias = ReadRound | WriteRound | ShortWrite
-Sender: TypeAlias = Callable[[Sequence[Send], ToldBy], None]
-Keeper: TypeAlias = Callable[[Machine, NodeId, int], None]
 
 Decide: TypeAlias = Callable[[Value, Ballot, int | None], Decision]
 """(highest value, this round's ballot, ballot time of the operation's first accept) -> Decision"""
@@ -81,7 +78,8 @@ class Registers:
         self._ids_ms = 0
         self._usual_s: dict[type, float] = {ReadRound: 0.0, WriteRound: 0.0, ShortWrite: 0.0}
         self._known = Known(max(BYTES_MAX, room_bytes))  # to lists
-        self._still = Still(peers, boards) if boards is not None else None
+        self._boards = boards
+        self.still = Still(peers, boards, self._best) if boards is not None else None
         patience_s = partial(self._patience_s, ReadRound)
         self._vouching = Vouching(peers, patience_s, boards, room_bytes) if copying else None
         self._batches = ReadBatches(peers, patience_s)
@@ -95,19 +93,37 @@ class Registers:
 
     def peek(self, key: RegisterKey) -> Value | None:
         """As `read`, where there is nothing to wait for; else None."""
-        return self._vouching.peek(key.pack(), self._peers.topology.tag_of(key)) if self._vouching is not None else None
+        if self._vouching is None:
+            return None
+        copied = self._vouching.peek(key.pack(), self._peers.topology.tag_of(key))
+        return ABSENT if copied is None and self.is_absent(key) else copied
+
+    def is_absent(self, key: RegisterKey) -> bool:
+        """True: a read would find nothing, not even a tombstone (INV-34). False: it may."""
+        if self._vouching is None or self._boards is None:
+            return False
+        topology = self._peers.topology
+        partition = topology.partition_of_register(key)
+        name = name_of(partition, key.pack())
+        return self._vouching.is_absent(topology.meta_view(partition), name, self._boards.living())
 
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         """The value as chosen at some moment between call and return (linearizable).
 
-        Without `with_data` the result's data may be empty. Raises QuorumLost when no majority answers in time.
+        Without `with_data` the result's data may be empty; of an absent register the floor may be missing (INV-11).
+        Raises QuorumLost when no majority answers in time.
         """
         if self._vouching is not None:
             vouched = await self._vouching.read(key.pack(), self._peers.topology.tag_of(key))
             if vouched is not None:
                 return vouched
+            if self.is_absent(key):
+                return ABSENT
         began = self._clock.monotonic()
         if self._vouching is not None and with_data:
+            if (told := await self._read_of_one(key)) is not None:
+                self._took(ReadRound, began)
+                return told
             target = self._target(key)
             majority, _ = majority_first(target.sets, self._quick(target), self._ballots.proposer)
             agreed = await self._batches.read(target, majority)
@@ -127,6 +143,21 @@ class Registers:
                 return (await self._write(key, _again, deadline)).value
             attempt += 1
             await self._pause(outcome, attempt, deadline, key, topology)
+
+    async def _read_of_one(self, key: RegisterKey) -> Value | None:
+        """Of a majority that is known to hold the same (INV-32)."""
+        if self.still is None or self._vouching is None or key.space != Space.OBJECT:
+            return None
+        target = self._target(key)
+        alike = self.still.of_register(key, target.partition)
+        if alike is None or alike.teller in self._batches.late:
+            return None
+        told = await self._batches.read(target, (alike.teller,))
+        if told is None or not self.still.holds_for(alike, target.key):
+            return None
+        if told.marks:
+            self._vouching.keep_unchanged(target.key, target.tag, told.value, alike.marks)
+        return told.value
 
     async def settle(self, key: RegisterKey) -> None:
         """Write again what is there, under a ballot above all others. Raises QuorumLost when no majority answers."""
@@ -184,8 +215,18 @@ class Registers:
             expect=expect,
             rollup=Rollup(rollup.delimiter[: limits.SCAN_BOUND_BYTES_MAX], rollup.depth),
             known=self._known,
-            still=self._still,
+            still=self.still if space == Space.OBJECT else None,
+            among=self._holding(bucket, space, start, end),
         )
+
+    def _holding(self, bucket: BucketId, space: Space, start: bytes, end: bytes) -> Collection[int]:
+        """The partitions that may have a register of this range."""
+        topology, kind = self._peers.topology, RegisterKey(bucket, space, b"").pack()
+        partitions = topology.partitions_between(RegisterKey(bucket, space, start), end)
+        if self._vouching is None or self._boards is None or not (folder := folder_around(kind + start, kind + end)):
+            return partitions
+        is_absent, boards = self._vouching.is_absent, self._boards.living()
+        return [p for p in partitions if not is_absent(topology.meta_view(p), name_of_folder(p, folder), boards)]
 
     async def scan_all(
         self, bucket: BucketId, space: Space, *, start: bytes = b"", end: bytes = b"", limit: int | None = None
@@ -332,18 +373,17 @@ class Registers:
     def _keep(self, machine: Machine, done: Done) -> None:
         if machine.marks and self._vouching is not None:
             target, is_written = machine.target, not isinstance(machine, ReadRound)
-            self._vouching.keep(target.key, target.tag, done.value, machine.marks, self._best(target), is_written)
+            self._vouching.keep(target.key, target.tag, done.value, machine.marks, self._best(target.sets), is_written)
 
     def _keep_also(self, machine: Machine, node: NodeId, mark: int) -> None:
         """Who accepts after the round has returned may be one that other copies rest on."""
         if machine.marks and self._vouching is not None:
             target = machine.target
-            self._vouching.add(target.key, machine.marks, node, mark, self._best(target))
+            self._vouching.add(target.key, machine.marks, node, mark, self._best(target.sets))
 
-    def _best(self, target: Target) -> tuple[NodeId, ...]:
+    def _best(self, sets: Sets) -> tuple[NodeId, ...]:
         """Whom this process asks for changes if it can: the fewer they are for all keys, the less it costs."""
-        up = self._peers.are_up(members(target.sets))
-        return majority_first(target.sets, up, self._ballots.proposer)[0]
+        return majority_first(sets, self._peers.are_up(members(sets)), self._ballots.proposer)[0]
 
     def _quick(self, target: Target) -> tuple[bool, ...]:
         """Of each of its acceptors, whether he is up and has kept no read waiting."""
@@ -391,7 +431,7 @@ class Registers:
     async def _run(self, machine: Machine, deadline: float) -> Done | Retry:
         """Drive one round to its outcome. Of answers that come later only the marks of accepts count."""
         began, kind = self._clock.monotonic(), type(machine)
-        running = _Running(machine, self._accepts.send, self._keep_also, self._alarms, self._note_end)
+        running = Running(machine, self._accepts.send, self._keep_also, self._alarms, self._note_end)
         running.begin(self._patience_s(kind), deadline - began)
         try:
             await running.finished
@@ -404,79 +444,6 @@ class Registers:
                 raise InsufficientStorage(f"It is not known whether this write happened. {running.full}")
             raise InsufficientStorage(str(running.full))  # that one would hold this frame, and the round
         return machine.outcome if machine.outcome is not None else Retry.LOST
-
-
-class _Running:
-    """A round on its way, without a task for each call or a timer of its own: most of the work of a small request is
-    here. What it leaves has no cycles (`cli/serve.py`)."""
-
-    __slots__ = (
-        "_alarms", "_ended", "_is_stopped", "_keep", "_loop", "_machine", "_patience_s", "_send", "_until", "finished",
-        "full",
-    )  # fmt: skip
-
-    def __init__(self, machine: Machine, send: Sender, keep: Keeper, alarms: Alarms, ended: Callable[[], None]) -> None:
-        """keep: told of who accepts after `stop`, and his mark. ended: called before whoever waits can go on."""
-        self._loop = asyncio.get_running_loop()
-        self._machine = machine
-        self._send = send
-        self._keep = keep
-        self._alarms = alarms
-        self._ended = ended
-        self._is_stopped = False
-        self.finished: asyncio.Future[None] = self._loop.create_future()
-        self.full: InsufficientStorage | None = None
-
-    def begin(self, patience_s: float, left_s: float) -> None:
-        """patience_s: how long a majority may take."""
-        self._patience_s = patience_s
-        now = self._loop.time()
-        self._until = now + left_s
-        self._advance(self._machine.start())
-        self._alarms.set(self, min(now + patience_s, self._until))
-
-    def stop(self) -> None:
-        self._is_stopped = True
-        self._alarms.clear(self)
-
-    def _advance(self, sends: Sequence[Send]) -> None:
-        if sends:
-            self._send(sends, self._told)
-        if self._machine.outcome is not None:
-            self._end()
-
-    def _told(self, node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
-        if self.finished.done():
-            if isinstance(reply, RegAccepted) and reply.mark:
-                if self._is_stopped:
-                    self._keep(self._machine, node, reply.mark)
-                elif self._machine.marks:
-                    self._machine.marks[node] = reply.mark
-            return
-        try:
-            if isinstance(reply, ObjstoreError):
-                if isinstance(reply, InsufficientStorage):
-                    self.full = reply
-                self._advance(self._machine.fail(node))
-            elif (sends := self._machine.receive(node, reply, payload)) or self._machine.outcome is not None:
-                self._advance(sends)
-        except Exception as bug:
-            if self.finished.done():
-                raise
-            self.finished.set_exception(bug)
-
-    def wake(self, now: float) -> None:
-        """A majority is late."""
-        if now >= self._until:
-            self._end()
-            return
-        self._alarms.set(self, min(now + self._patience_s, self._until))
-        self._advance(self._machine.late())
-
-    def _end(self) -> None:
-        if not self.finished.done():
-            self._ended()
-            self.finished.set_result(None)
 
 
 def _swap(decide: Decide, ballot: Ballot, first_accept: int | None, value: Value) -> Decision:

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 from objstore.engine.announcing import announcement
 from objstore.engine.buckets import Buckets
 from objstore.engine.conditions import check
+from objstore.engine.infos import info_of
 from objstore.engine.keystate import current, placed, settled_state, written
 from objstore.engine.moving import ObjectKeys, object_key
-from objstore.engine.objects import Objects, info_of
+from objstore.engine.objects import Objects
 from objstore.engine.types import ObjectInfo, WriteCondition
 from objstore.model import notification
 from objstore.model.context import current_origin

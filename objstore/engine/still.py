@@ -1,60 +1,176 @@
-"""Buckets that hold still, by the boards of their acceptors: lists of what is known of them need no message (INV-32).
+"""Buckets that hold still, by the boards of their acceptors: one replica may then speak for a majority (INV-32).
 
-A majority of each partition has reported a digest, each acceptor at a mark. While their boards show no change in the
-bucket after these marks, the same majorities hold of it what they held then.
+A *poll* asks a majority of each partition of a bucket for its digest; each acceptor answers at a mark. Where they agree
+they hold the same, and go on doing so wherever their boards show no change after these marks. Buckets are polled
+while they are read often enough to pay for it. Nobody waits for a poll.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from typing import NamedTuple
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
 
 from objstore.engine.peers import Peers
 from objstore.engine.vouching import TRUSTED_S
+from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BucketId, NodeId
-from objstore.model.records import Space
+from objstore.model.records import RegisterKey, Space
 from objstore.placement.topology import Topology
 from objstore.ports import Boards
-from objstore.register.board import is_unchanged, slot_of_space
-from objstore.wire.messages import Page
+from objstore.register.board import is_unchanged, slot_of, slot_of_space
+from objstore.register.quorum import Sets
+from objstore.wire.messages import PageAsk, RegPaged, RegPages, Reply
 
-BUCKETS_MAX = 1024  # that were listed within TRUSTED_S
+BUCKETS_MAX: Final = 1024
+WORTH: Final = 16  # reads of registers that a poll is to serve,
+LIST_WORTH: Final = 8  # ... a look of a list counts as so many
+SLOW_S: Final = 10.0  # for which others tell in place of one who was late
+TOLD_BY_ONE: Final = 5  # partitions
+PAUSE_S: Final = TRUSTED_S / 2  # between polls, so that the next is there before the last has run out
+
+_Majorities = Mapping[int, tuple[NodeId, ...]]  # by partition
 
 
-class Reported(NamedTuple):
-    """`marks`: of all who answered, so of a majority of each partition with its digest in `wholes`."""
+class Alike(NamedTuple):
+    """A majority of one partition, at these marks."""
 
-    topology: Topology
-    asked_at: float  # by the clock of the loop
+    whole: bytes  # their digest
     marks: Mapping[NodeId, int]
-    wholes: Mapping[int, bytes]
+    teller: NodeId  # one of them
+
+
+class Poll(NamedTuple):
+    topology: Topology
+    until: float  # by the clock of the loop
+    slot: int  # of its bucket and space
+    marks: Mapping[NodeId, int]
+    alike: Mapping[int, Alike]  # by partition; not those that differ, or were being written
+    contents: bytes  # a name of all that the bucket holds; b"": not all partitions are alike
+
+
+@dataclass(slots=True)
+class _Bucket:
+    poll: Poll | None = None
+    asked_at: float = -inf
+    is_asking: bool = False
+    wanted: int = 0  # in reads,
+    wanted_since: float = -inf
 
 
 class Still:
-    """One per process that has boards."""
+    """One per process that has boards. `majority`: whom it likes to ask."""
 
-    def __init__(self, peers: Peers, boards: Boards) -> None:
+    def __init__(self, peers: Peers, boards: Boards, majority: Callable[[Sets], tuple[NodeId, ...]]) -> None:
         self._peers = peers
         self._boards = boards
-        self._reported: dict[tuple[BucketId, Space], Reported] = {}
+        self._majority = majority
+        self._buckets: dict[tuple[BucketId, Space], _Bucket] = {}
+        self._slow_until: dict[NodeId, float] = {}
 
-    def keep(self, bucket: BucketId, space: Space, reported: Reported) -> None:
-        if reported.topology.map.next is not None or not all(reported.marks.values()):
+    def of_bucket(self, bucket: BucketId, space: Space) -> Poll | None:
+        """One that `holds` now."""
+        poll = self._last(bucket, space, LIST_WORTH)
+        return poll if poll is not None and self.holds(poll) else None
+
+    def holds(self, poll: Poll) -> bool:
+        """Its majorities have changed nothing in the bucket since."""
+        return self._are_unchanged(poll.marks, poll.slot)
+
+    def of_register(self, key: RegisterKey, partition: int) -> Alike | None:
+        """Who hold the same of it now. What one of them says counts if that `holds_for` it afterwards, too."""
+        poll = self._last(key.bucket, key.space, 1)
+        alike = poll.alike.get(partition) if poll is not None else None
+        return alike if alike is not None and self.holds_for(alike, key.pack()) else None
+
+    def holds_for(self, alike: Alike, key: bytes) -> bool:
+        return self._are_unchanged(alike.marks, slot_of(key))
+
+    def note_slow(self, tellers: Iterable[NodeId]) -> None:
+        """Polls do not show that: they need no disk."""
+        self._slow_until |= dict.fromkeys(tellers, asyncio.get_running_loop().time() + SLOW_S)
+
+    def _are_unchanged(self, marks: Mapping[NodeId, int], slot: int) -> bool:
+        boards = self._boards.living()
+        return all([node in boards and is_unchanged(boards[node], slot, mark) for node, mark in marks.items()])
+
+    def _last(self, bucket: BucketId, space: Space, worth: int) -> Poll | None:
+        """If it may still be trusted. Begins the next one when that is due."""
+        known, now = self._buckets.get((bucket, space)), asyncio.get_running_loop().time()
+        if known is None:
+            if len(self._buckets) >= BUCKETS_MAX:
+                self._buckets.clear()
+            known = self._buckets[bucket, space] = _Bucket()
+        if now >= known.wanted_since + TRUSTED_S:
+            known.wanted, known.wanted_since = 0, now
+        known.wanted += worth
+        if now >= known.asked_at + PAUSE_S and known.wanted > WORTH and not known.is_asking:
+            known.wanted, known.wanted_since, known.asked_at = 0, now, now
+            self._ask(bucket, space, known)
+        poll = known.poll
+        return poll if poll is not None and now < poll.until and poll.topology is self._peers.topology else None
+
+    def _ask(self, bucket: BucketId, space: Space, known: _Bucket) -> None:
+        topology = self._peers.topology
+        if topology.map.next is not None:
             return
-        if len(self._reported) >= BUCKETS_MAX:
-            self._reported.clear()
-        self._reported[bucket, space] = reported
-        self._boards.look_for(reported.marks)
+        views = {partition: topology.meta_view(partition) for partition in topology.partitions_of(bucket)}
+        majorities = {partition: self._majority(view.sets) for partition, view in views.items()}
+        asks: dict[NodeId, list[PageAsk]] = {}
+        for partition, nodes in majorities.items():
+            for node in nodes:
+                asks.setdefault(node, []).append(PageAsk(partition, views[partition].tag, b"", False, False))
+        if not asks.keys() <= self._boards.living().keys():
+            self._boards.look_for(asks)
+            return
+        slot = slot_of_space(RegisterKey(bucket, space, b"").pack())
+        quick = {node for node in asks if self._slow_until.get(node, -inf) <= known.asked_at}
+        tellers = _tellers({p: tuple(filter(quick.__contains__, nodes)) or nodes for p, nodes in majorities.items()})
+        conclude = partial(_concluded, topology, known.asked_at + TRUSTED_S, slot, majorities, tellers)
+        marks: dict[NodeId, int] = {}
+        wholes: dict[tuple[NodeId, int], bytes] = {}
 
-    def vouches(self, bucket: BucketId, space: Space, pages: Mapping[int, Page]) -> bool:
-        """Whether majorities hold now what these pages show. False: they have to be asked."""
-        reported = self._reported.get((bucket, space))
-        if reported is None or reported.topology is not self._peers.topology:
-            return False
-        if asyncio.get_running_loop().time() >= reported.asked_at + TRUSTED_S:
-            return False
-        if any([page.whole != reported.wholes.get(partition) for partition, page in pages.items()]):
-            return False
-        boards, slot = self._boards.living(), slot_of_space(bucket + bytes((space,)))
-        return all([node in boards and is_unchanged(boards[node], slot, mark) for node, mark in reported.marks.items()])
+        def told(node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
+            asked = asks.pop(node)
+            if isinstance(reply, RegPaged):
+                marks[node] = reply.mark
+                wholes.update({(node, ask.partition): page.whole for ask, page in zip(asked, reply.pages, strict=True)})
+            if not asks:
+                known.poll, known.is_asking = conclude(marks, wholes), False
+
+        known.is_asking = True
+        for node, its in tuple(asks.items()):
+            self._peers.send(node, RegPages(bucket, space, b"", 1, its), b"", told)
+
+
+def _concluded(
+    topology: Topology,
+    until: float,
+    slot: int,
+    majorities: _Majorities,
+    tellers: Mapping[int, NodeId],
+    marks: Mapping[NodeId, int],
+    wholes: Mapping[tuple[NodeId, int], bytes],
+) -> Poll:
+    alike: dict[int, Alike] = {}
+    for partition, nodes in majorities.items():
+        whole = wholes.get((tellers[partition], partition))
+        if whole and all([wholes.get((node, partition)) == whole for node in nodes]):
+            alike[partition] = Alike(whole, {node: marks[node] for node in nodes}, tellers[partition])
+    contents = b"".join([one.whole for one in alike.values()]) if len(alike) == len(majorities) else b""
+    return Poll(topology, until, slot, marks, alike, contents)
+
+
+def _tellers(majorities: _Majorities) -> dict[int, NodeId]:
+    """One of each, greedily: few, as a message costs more than what it asks for; but rows may have to come from their
+    disks, so nobody gets more than TOLD_BY_ONE while another has fewer."""
+    tellers: dict[int, NodeId] = {}
+    while left := {partition: nodes for partition, nodes in majorities.items() if partition not in tellers}:
+        has, could = Counter(tellers.values()), Counter([node for nodes in left.values() for node in nodes])
+        *_, chosen = min([(has[node], -count, node) for node, count in could.items()])
+        tellers |= dict.fromkeys([partition for partition in left if chosen in left[partition]][:TOLD_BY_ONE], chosen)
+    return tellers

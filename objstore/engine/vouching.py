@@ -9,6 +9,7 @@ meanwhile: that answer goes on where the one before ended, and a slow sync shoul
 
 An acceptor on this machine vouches by its board (INV-29), and no read waits for it. It is asked now and then all the
 same: by that it knows that there are clients, to whom repair and scrub give way, and we know that it does not hang.
+Boards also vouch that a register is absent, without any read before (INV-34).
 """
 
 from __future__ import annotations
@@ -21,7 +22,10 @@ from objstore.engine.peers import Peers
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
+from objstore.placement.topology import MetaView
 from objstore.ports import Boards
+from objstore.register.acceptor import is_joint
+from objstore.register.board import lacks
 from objstore.register.copies import BYTES_MAX, Copies, Copy
 from objstore.wire.messages import RegChanged, RegChanges, Reply
 
@@ -100,6 +104,31 @@ class Vouching:
             return None
         return copy.value if self._copies.find(key, tag) is copy else None
 
+    def is_absent(self, view: MetaView, name: int, boards: Mapping[NodeId, memoryview]) -> bool:
+        """True: when these `boards` were found living, a majority had accepted nothing of that name (INV-34)."""
+        tag, (owners, *_) = view
+        if self._boards is None or is_joint(tag):  # a read under such a tag is a fence too (INV-11)
+            return False
+        now, needed = asyncio.get_running_loop().time(), len(owners) // 2 + 1
+        for node in owners:
+            board = boards.get(node)
+            if board is None:
+                continue
+            if not lacks(board, name, tag):
+                return False
+            if node not in self._unasked:
+                self._ask_later({node: 0})
+            if now < self._trusted_until.get(node, now) and node not in self._late:
+                needed -= 1
+                if not needed:
+                    return True
+        self._boards.look_for(owners)
+        return False
+
+    def keep_unchanged(self, key: bytes, tag: int, value: Value, marks: Mapping[NodeId, int]) -> None:
+        """As `keep`, where boards have just shown that it was not changed since these marks, however old they are."""
+        self._copies.keep(key, tag, value, self._copies.caught_up(marks))
+
     def close(self) -> None:
         if self._asking is not None:
             self._asking.cancel()
@@ -113,20 +142,22 @@ class Vouching:
     def _to_ask(self, key: bytes, copy: Copy) -> Mapping[NodeId, int]:
         if self._boards is None:
             return copy.marks
-        loop = asyncio.get_running_loop()
-        now = loop.time()
+        now = asyncio.get_running_loop().time()
         for node in copy.nodes:
             if self._trusted_until.get(node, now) <= now:
                 return copy.marks
         nodes = self._copies.to_ask(key, copy, self._boards.living())
         if len(nodes) < len(copy.marks):
-            if not self._unasked:
-                self._asking = loop.call_later(UNASKED_S, self._ask_anyway)
-            self._unasked.update(copy.marks)
+            self._ask_later(copy.marks)
         return nodes
 
+    def _ask_later(self, nodes: Mapping[NodeId, int]) -> None:
+        if not self._unasked:
+            self._asking = asyncio.get_running_loop().call_later(UNASKED_S, self._ask_anyway)
+        self._unasked.update(nodes)
+
     def _ask_anyway(self) -> None:
-        self._join({node: mark for node, mark in self._unasked.items() if self._copies.mark_of(node)})
+        self._join(self._unasked)
         self._unasked.clear()
 
     def _join(self, nodes: Mapping[NodeId, int]) -> _Round:

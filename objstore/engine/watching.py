@@ -9,10 +9,10 @@ from __future__ import annotations
 import msgspec
 
 from objstore.engine.buckets import Buckets
+from objstore.engine.infos import info_in
 from objstore.engine.keystate import state_of
 from objstore.engine.movestate import moves_of
 from objstore.engine.moving import object_key
-from objstore.engine.objects import info_in
 from objstore.engine.registers import Registers
 from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.model.bucketconfig import migration_of
@@ -39,8 +39,10 @@ class Watching:
         self._registers = registers
         self._buckets = buckets
 
-    def begin(self, bucket_name: str, key: str, version_id: str | None = None) -> tuple[ObjectInfo, Watch] | None:
-        """With what `Objects.head` would say. None: it would raise, or have to ask nodes, or the register alone does
+    def begin(
+        self, bucket_name: str, key: str, version_id: str | None = None
+    ) -> tuple[ObjectInfo | NotFound, Watch] | None:
+        """With what `Objects.head` would say, or raise. None: it would have to ask nodes, or the register alone does
         not say what is there."""
         bucket = self._buckets.peek(bucket_name)
         if bucket is None or (bucket.config and migration_of(bucket.config)):
@@ -52,14 +54,16 @@ class Watching:
         state = state_of(body_of(value))
         if moves_of(state).leaving is not None:
             return None
-        try:
-            info = info_in(state, value.data, bucket_name, key, version_id, versioned=bool(bucket.versioning))
-        except NotFound:
+        if not state.versions and not self._buckets.is_current(bucket):  # another may have its name, and this key
             return None
-        return info, Watch(bucket, register, value.state)
+        watch = Watch(bucket, register, value.state)
+        try:
+            return info_in(state, value.data, bucket_name, key, version_id, versioned=bool(bucket.versioning)), watch
+        except NotFound as missing:
+            return missing.with_traceback(None), watch
 
     def is_unchanged(self, watch: Watch) -> bool:
-        """True: a read that began now would find what all reads since `begin` have found. False: it may not."""
+        """Of an object that was there. True: a read that began now would find what all reads since `begin` have."""
         if self._buckets.peek(watch.bucket.name) is not watch.bucket:
             return False
         value = self._registers.peek(watch.key)

@@ -10,11 +10,11 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from objstore.engine.keystate import state_of
-from objstore.engine.lists import READS_AT_ONCE, after_prefix
+from objstore.engine.lists import READS_AT_ONCE
 from objstore.engine.registers import Registers
 from objstore.inventory.rows import Row, rows_of
 from objstore.model.ids import BucketId
-from objstore.model.records import ListEntry, RegisterKey, Space, decode
+from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, decode
 from objstore.register.change import body_of
 
 

@@ -19,7 +19,6 @@ from objstore.engine.announcing import announcement
 from objstore.engine.calls import in_parallel
 from objstore.engine.engine import Operations
 from objstore.engine.keystate import state_of
-from objstore.engine.lists import after_prefix
 from objstore.engine.types import BucketInfo
 from objstore.lifecycle.acting import Intent, change_of, done_of
 from objstore.lifecycle.rules import due, may_be_due
@@ -38,7 +37,7 @@ from objstore.model.lifecycle import (
     decode_progress,
     encode_progress,
 )
-from objstore.model.records import ListEntry, ObjectVersion, RegisterKey, Space, decode, split_upload_name
+from objstore.model.records import ListEntry, ObjectVersion, RegisterKey, Space, after_prefix, decode, split_upload_name
 from objstore.ports import Clock, Random
 from objstore.register.change import body_of
 

@@ -97,6 +97,7 @@ class ReadThrough:
                 raise
             missing = error if isinstance(error, NoSuchKey) else await self._missing(bucket_name, key)
             asked = await self._asked(bucket_name, missing) if missing is not None else None
+            del missing  # the error holds this frame
             info = await self._head_there(*asked, key) if asked is not None else None
             if info is None:
                 raise

@@ -43,6 +43,13 @@ class RegisterKey(NamedTuple):
         return cls(BucketId(bytes(raw[:16])), Space(raw[16]), bytes(raw[17:]))
 
 
+def after_prefix(prefix: bytes) -> bytes:
+    """The smallest name above every name with this prefix; b"" if there is none. Only the empty prefix of UTF-8 has
+    none, for no byte of UTF-8 is 0xff."""
+    stripped = prefix.rstrip(b"\xff")
+    return stripped[:-1] + bytes((stripped[-1] + 1,)) if stripped else b""
+
+
 def upload_name(key: bytes, upload_id: bytes) -> bytes:
     """Uploads of one key follow each other by creation time (upload ids are UUIDv7).
 

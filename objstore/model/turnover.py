@@ -1,10 +1,26 @@
-"""Which of those that come to a full cache get in, each in place of the oldest."""
+"""Which of those that come to a cache get in: those that come again, and to a full one only some."""
 
 from __future__ import annotations
 
 from typing import Final
 
 ADMITTED: Final = 8  # one of so many
+COMERS_MAX: Final = 1 << 16  # of which it is known that they came; some 70 bytes each
+
+
+class Comers:
+    """What comes only once is to take nobody's room."""
+
+    def __init__(self) -> None:
+        self._seen: set[int] = set()
+
+    def came_before(self, digest: int) -> bool:
+        if digest in self._seen:
+            return True
+        if len(self._seen) >= COMERS_MAX:
+            self._seen.clear()
+        self._seen.add(digest)
+        return False
 
 
 class Turnover:

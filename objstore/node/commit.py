@@ -190,18 +190,6 @@ class GroupCommit:
         done.set_result(None)
         return done
 
-    async def followed(self, *, or_laid_over: bool = True) -> Scans:
-        """The store, with the rows of everything that was submitted before; where these find no room in it, laid over
-        it if that will do: lists go on while a disk is full."""
-        is_short = or_laid_over and self.is_short
-        try:
-            await (self.submit() if is_short else self.flush())
-        except InsufficientStorage:
-            if not or_laid_over:
-                raise
-            is_short = True
-        return self.laid_over() if is_short else self._kv
-
     def laid_over(self) -> Scans:
         return Overlaid(self._kv, dict(self._ahead)) if self._ahead else self._kv
 

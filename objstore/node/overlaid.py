@@ -28,6 +28,7 @@ class Overlaid:
         self._kv = kv
         self._waiting = waiting
         self._keys: dict[str, list[bytes]] = {}  # of the tables that were asked for, in order
+        self._removes = None in waiting.values()
 
     def scan(self, table: str, start: bytes, end: bytes | None = None, *, limit: int | None = None) -> Rows:
         keys = self._keys.get(table)
@@ -36,10 +37,12 @@ class Overlaid:
         keys = keys[bisect_left(keys, start) : len(keys) if end is None else bisect_left(keys, end)]
         if not keys:
             return self._kv.scan(table, start, end, limit=limit)
-        enough = None if limit is None else limit + len(keys)
+        enough = limit + len(keys) if limit is not None and self._removes else limit
         found = self._kv.scan(table, start, end, limit=enough)
         if enough is not None and len(found) == enough and found:
             keys = keys[: bisect_left(keys, found[-1][0] + b"\x00")]  # what lies further may have rows before it
+            if not keys:
+                return found[:limit]
         rows: dict[bytes, bytes | None] = dict(found)
         rows.update((key, self._waiting[table, key]) for key in keys)
         return [(key, row) for key, row in sorted(rows.items()) if row is not None][:limit]

@@ -18,6 +18,7 @@ from objstore.node.journal_format import Indexed
 from objstore.node.lost import LostRecords
 from objstore.node.pace import Pace
 from objstore.node.reads import Reads
+from objstore.node.register_lists import RegisterLists
 from objstore.node.registers import RegisterStore
 from objstore.node.sealed import SealedKV
 from objstore.node.space import Room, Space
@@ -38,6 +39,7 @@ class Parts(NamedTuple):
     space: Space
     commits: GroupCommit
     registers: RegisterStore
+    lists: RegisterLists
     fragments: FragmentStore
     reads: Reads
     lost: LostRecords
@@ -74,7 +76,8 @@ def recover(
         room,
         commits.failed,
     )
-    registers = RegisterStore(kv, commits, space, partitions, Pace(quick_s, clock.monotonic), Changed(life))
+    registers = RegisterStore(kv, commits, space, partitions, Changed(life))
+    lists = RegisterLists(registers, kv, commits, Pace(quick_s, clock.monotonic))
     fragments = FragmentStore(kv, volumes, commits, space, clock, found.cluster_id, partitions, life)
     reads = Reads(fragments, volumes, Pace(quick_s, clock.monotonic), Pace(quick_s, clock.monotonic))
     ahead = records.recover(kv)
@@ -88,5 +91,6 @@ def recover(
         kv, records, commits, lambda: registers.live_bytes, lambda: is_at_least(space.level(), "full")
     )
     return Parts(
-        found.node_id, kv, volumes, records, space, commits, registers, fragments, reads, lost, compactor, Demand()
-    )
+        found.node_id, kv, volumes, records, space, commits, registers, lists, fragments, reads, lost, compactor,
+        Demand(),
+    )  # fmt: skip

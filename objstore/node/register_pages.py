@@ -6,14 +6,13 @@ only promised appear to those who ask for promises, and nowhere else: nobody acc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from objstore.model import limits
 from objstore.model.errors import InvalidRequest
 from objstore.model.records import ListEntry, decode
 from objstore.node import register_rows as rows
 from objstore.node.index import successor
-from objstore.node.overlaid import Ahead
 from objstore.node.register_changes import Totals
 from objstore.node.register_rows import Held
 from objstore.ports import KV, Buffer, Scans
@@ -37,8 +36,7 @@ from objstore.wire.messages import (
 )
 
 LATER_MAX = 512  # changes told unasked: they are read on the event loop. Who lacks some sees it by the digest
-_NO_PAGE = Page(b"")
-LOOKED_THROUGH_MAX = 2048  # for each list; more are better put into the store, once
+NO_PAGE = Page(b"")
 _GROWTH = 3  # rows read next, for each that was of use
 _AHEAD = 8  # read that many more rows than asked for, since some do not count
 
@@ -116,18 +114,6 @@ def look_at(request: RegLook, totals: Totals, find: Callable[[bytes], Held], cha
     return RegLooked(counts, digests, bytes(ballots), states, tuple(later))
 
 
-def may_show(request: RegPages, queued: Collection[bytes], ahead: Ahead) -> bool:
-    """Whether one of these places, or of these rows, may be in a page that is to be read. Names are compared as far as
-    the store keeps them; partitions are not looked at."""
-    if len(queued) + len(ahead) > LOOKED_THROUGH_MAX:
-        return True
-    kind, kept = request.bucket + bytes((request.space,)), slice(2, rows.CUT)
-    low = rows.place_of(0, kind + min([ask.start for ask in request.asks if ask.read]))[kept]
-    high = rows.place_of(0, kind + (request.end or b"\xff" * rows.CUT))[kept]
-    places = [*queued, *[key for table, key in ahead if table == rows.REG]]
-    return any([low <= place[kept] <= high for place in places])
-
-
 def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> list[Page]:
     """One page per ask; none for those that are None, and for those behind which the reply would be too long. What
     is held as a whole is the caller's to say."""
@@ -135,7 +121,7 @@ def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> 
     size = 0
     for ask in asks:
         if ask is None or size > limits.SCAN_BYTES_MAX:
-            pages.append(_NO_PAGE)
+            pages.append(NO_PAGE)
             continue
         kind = rows.place_of(ask.partition, request.bucket + bytes((request.space,)))
         end = kind + request.end if request.end else successor(kind)

@@ -2,9 +2,9 @@
 
 Decisions are taken on the event loop, one at a time, against the committed rows overlaid with what is still in the
 commit queue. A reply that promises anything leaves only when its rows are durable (INV-2); refusals may leave at
-once, because refusing is always safe. Reads and scans answer from committed rows only.
+once, because refusing is always safe. Reads answer from committed rows only.
 
-Not here: rounds, majorities and layouts (the proposer's), how rows look (`objstore.node.register_rows`).
+Not here: rounds, majorities and layouts (the proposer's), how rows look (`register_rows`), lists (`register_lists`).
 
 Fences: a request with a tag below the fence of its partition is answered RegStale. The fence counts from the moment
 it is asked for; what others are told of it (RegPull) is the durable one, read before the rows, so that nothing
@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from array import array
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 
@@ -30,10 +30,10 @@ from objstore.node.absent import AbsentRegisters
 from objstore.node.changed import KEPT, Changed
 from objstore.node.commit import GroupCommit, Planned
 from objstore.node.journal_format import encode_drop, encode_fence, encode_forget
-from objstore.node.pace import Pace
+from objstore.node.names import Names
 from objstore.node.recent import Recent
-from objstore.node.register_changes import Step, Totals, Whole, stored
-from objstore.node.register_pages import list_pages, look_at, may_show, pull_page, scan_page
+from objstore.node.register_changes import Step, Totals, stored
+from objstore.node.register_pages import look_at, pull_page
 from objstore.node.register_requests import accepts_in, check_value, checked_ballot, values_in
 from objstore.node.register_rows import NOTHING, Held
 from objstore.node.space import Space
@@ -43,8 +43,6 @@ from objstore.register.acceptor import NONE
 from objstore.register.forgetting import tombstone
 from objstore.wire.messages import (
     Ok,
-    Page,
-    PageAsk,
     RegAccept,
     RegAccepted,
     RegAccepts,
@@ -57,14 +55,11 @@ from objstore.wire.messages import (
     RegForget,
     RegInstall,
     RegLook,
-    RegPaged,
-    RegPages,
     RegPrepare,
     RegPull,
     RegRead,
     RegRefused,
     RegReserve,
-    RegScan,
     RegStale,
     RegState,
     RegTaken,
@@ -74,16 +69,14 @@ from objstore.wire.messages import (
 DROP_REGISTERS_MAX = 50_000  # forgotten in one commit, unless one partition alone has more
 
 _Answer = tuple[Reply, Buffer]
-_Wholes = Sequence[Whole | None]
 
 
 class RegisterStore:
-    def __init__(
-        self, kv: KV, commits: GroupCommit, space: Space, partitions: int, paging: Pace, changed: Changed
-    ) -> None:
+    names: Names  # from `recover` on
+
+    def __init__(self, kv: KV, commits: GroupCommit, space: Space, partitions: int, changed: Changed) -> None:
         self._kv = kv
         self._commits = commits
-        self._paging = paging
         self._space = space
         self.partitions = partitions
         self._queued: dict[bytes, Held] = {}  # place -> newest state that is not durable yet
@@ -95,17 +88,23 @@ class RegisterStore:
         self._fences = array("Q", bytes(8 * partitions))
         self._absent = AbsentRegisters(kv, commits)
         self.totals = Totals(partitions)
+        self.queued, self.dropping = self._queued.keys(), self._dropping.keys()
 
     def recover(self) -> None:
         """Blocking, once, at start: what is kept in memory, from the rows."""
         for partition, tag in rows.fences(self._kv):
             self._fences[partition] = tag
         self._absent.recover()
+        self.names = Names(self._recalled(), max(self._fences))
+
+    def _recalled(self) -> Iterator[bytes]:
+        """Takes note of every row, and yields its place."""
         for row in rows.all_rows(self._commits.laid_over()):
             if len(row.place) == 2:
                 self._absent.recall(int.from_bytes(row.place, "big"), row.promised)
             elif row.is_written:
                 self.totals.find(row)
+            yield row.place
 
     @property
     def count(self) -> int:
@@ -246,57 +245,6 @@ class RegisterStore:
             await self._commits.submit()
         return Ok(), b""
 
-    async def scan(self, request: RegScan, payload: Buffer) -> _Answer:
-        followed = await self._commits.followed(or_laid_over=not request.with_state)
-        if request.tag < self._fence(request.partition):
-            return self._stale(request.partition), b""
-        loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(None, scan_page, followed, self._kv, request), b""
-
-    def vouch(self, request: RegPages, payload: Buffer) -> _Answer | None:
-        """None: rows have to be read that are not all in the store yet, or not read quickly (`pages`)."""
-        reads = any([ask.read for ask in request.asks])
-        if reads and (not self._paging.is_quick or self._lags(request)):
-            return None
-        asks, began = self._readable(request), self._paging.now()
-        wholes = self._wholes(request)
-        pages = list_pages(self._kv, request, asks)
-        if reads:
-            self._paging.note(began)
-        return self._paged(request, pages, wholes, wholes)
-
-    async def pages(self, request: RegPages, payload: Buffer) -> _Answer:
-        followed = await self._commits.followed() if self._lags(request) else self._kv
-        asks = self._readable(request)
-        before = [None] * len(asks) if self._lags(request) else self._wholes(request)
-        pages = await self._paging.run(list_pages, followed, request, asks)
-        return self._paged(request, pages, before, self._wholes(request))
-
-    def _lags(self, request: RegPages) -> bool:
-        """Whether the store may lack a change of these pages. Changes elsewhere need not cost a list two syncs."""
-        return bool(self._dropping) or may_show(request, self._queued, self._commits.ahead)
-
-    def _readable(self, request: RegPages) -> list[PageAsk | None]:
-        return [ask if ask.tag >= self._fence(ask.partition) and ask.read else None for ask in request.asks]
-
-    def _paged(self, request: RegPages, pages: list[Page], before: _Wholes, after: _Wholes) -> _Answer:
-        for i, (ask, then, now) in enumerate(zip(request.asks, before, after, strict=True)):
-            if not ask.read:
-                pages[i] = self._vouched(ask, now)
-            elif pages[i].digest and then is not None and then == now:
-                pages[i] = replace(pages[i], whole=then.digest)
-        return RegPaged(pages, 0 if any([ask.read for ask in request.asks]) else self.changed.mark), b""
-
-    def _vouched(self, ask: PageAsk, whole: Whole | None) -> Page:
-        return Page(b"", whole=whole.digest if whole and ask.tag >= self._fence(ask.partition) else b"")
-
-    def _wholes(self, request: RegPages) -> _Wholes:
-        """Of each ask all that is accepted in its partition; None where rows are on their way to the disk: a read may
-        show those in the store before they are settled, and counted here. As long as it stays the same, and the store
-        did not lag, the rows of a page are just that."""
-        moving = {int.from_bytes(place[:2], "big") for place in self._queued} | self._dropping.keys()
-        return [None if ask.partition in moving else self.totals.whole(ask.partition) for ask in request.asks]
-
     async def pull(self, request: RegPull, payload: Buffer) -> _Answer:
         self._fence(request.partition)
         await self._commits.flush()
@@ -345,6 +293,9 @@ class RegisterStore:
 
     # --- fences --------------------------------------------------------------------------------------------
 
+    def fence_of(self, partition: int) -> int:
+        return self._fence(partition)
+
     async def fence(self, request: RegFence, payload: Buffer) -> _Answer:
         await self._raise_fence([p for p in request.partitions if self._fence(p) < request.tag], request.tag)
         return Ok(), b""
@@ -365,6 +316,7 @@ class RegisterStore:
         done = self._commits.submit(writes, records=records, settled=settled)
         if ends_copies:
             self.changed.forget()  # who knows the older layout is to hear of the new one
+        self.names.fence(tag)
         for partition in raised:
             self._fences[partition] = tag
             self._fencing[partition] = self._fencing.get(partition, 0) + 1
@@ -416,6 +368,7 @@ class RegisterStore:
 
         done = self._commits.submit(plan=plan, settled=settled)
         self.changed.forget()
+        self.names.fence(tag)
         for partition in partitions:
             self._fences[partition] = tag
             self._absent.drop(partition)
@@ -458,7 +411,10 @@ class RegisterStore:
         return held
 
     def _current(self, partition: int, place: bytes) -> Held:
-        """Its data may be unread: most changes replace them, and they would come from the disk for nothing."""
+        """What every change begins with, so that no row lacks its name. Its data may be unread: most changes replace
+        them, and they would come from the disk for nothing."""
+        if self.names.add(partition, place):
+            return NOTHING
         held = self._queued.get(place)
         if held is not None:
             return held

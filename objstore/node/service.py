@@ -218,8 +218,8 @@ class NodeService:
         self._quick = self._quick_handlers(parts)
         self._handlers: dict[type, _Handler] = {
             msg.RegRead: registers.read_later,
-            msg.RegScan: registers.scan,
-            msg.RegPages: registers.pages,
+            msg.RegScan: parts.lists.scan,
+            msg.RegPages: parts.lists.pages,
             msg.RegFence: registers.fence,
             msg.RegPull: registers.pull,
             msg.RegInstall: registers.install,
@@ -260,7 +260,7 @@ class NodeService:
             msg.RegAccept: registers.accept,
             msg.RegAccepts: registers.accept_many,
             msg.RegReserve: registers.reserve,
-            msg.RegPages: registers.vouch,
+            msg.RegPages: parts.lists.vouch,
             msg.RegChanges: registers.tell_changes,
             msg.RegLook: registers.look,
             msg.FragRead: parts.reads.begin,
@@ -386,8 +386,13 @@ class NodeService:
             mark=self._registers.changed.mark if changes else 0,
         )
 
-    def show_changes_on(self, board: memoryview) -> None:
-        """See `objstore.register.board`."""
+    @property
+    def board_words(self) -> int:
+        return self._registers.names.board_words
+
+    def show_on(self, board: memoryview) -> None:
+        """A new one of `board_words`, before the node answers anybody. See `objstore.register.board`."""
+        self._registers.names.show_on(board)
         self._registers.changed.show_on(board)
 
     def steer_scrub(self, control: ScrubControl) -> None:

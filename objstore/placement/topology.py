@@ -13,7 +13,8 @@ kept. Nothing here knows which nodes are alive: who wants only live ones filters
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 import xxhash
@@ -21,7 +22,7 @@ import xxhash
 from objstore.model.cluster import ClusterMap, Node, View
 from objstore.model.ids import SYSTEM_BUCKET, BucketId, NodeId
 from objstore.model.limits import BUCKET_SHARDS, SYSTEM_SHARDS
-from objstore.model.records import RegisterKey, Space
+from objstore.model.records import RegisterKey, Space, after_prefix
 
 Owners = tuple[NodeId, ...]
 
@@ -66,15 +67,19 @@ class Topology:
     def partition_of_register(self, key: RegisterKey) -> int:
         bucket, space, name = key
         shard = xxhash.xxh3_64_intdigest(name[_SHARD_BY.get(space, _WHOLE)]) % _shards(bucket)
-        return self._partition_of_shard(bucket, shard)
+        return _partition_of_shard(bucket, shard, self._shift)
 
     def partitions_of(self, bucket: BucketId) -> Mapping[int, int]:
         """Where a scan of the bucket must look, in ascending order; and how many of its shards are there. Of 16 shards
         in 1,024 partitions two meet in one bucket of nine."""
-        return Counter(sorted([self._partition_of_shard(bucket, shard) for shard in range(_shards(bucket))]))
+        return _partitions_of(bucket, self._shift)
 
-    def _partition_of_shard(self, bucket: BucketId, shard: int) -> int:
-        return xxhash.xxh3_64_intdigest(bucket + shard.to_bytes(2, "big")) >> self._shift
+    def partitions_between(self, start: RegisterKey, end: bytes) -> Collection[int]:
+        """Of these, where names from `start` to below `end` can be: the parts of one upload are in one."""
+        upload = start.name[_SHARD_BY[Space.PART]]
+        if start.space == Space.PART and len(upload) == 16 and b"" < end <= after_prefix(upload):
+            return (self.partition_of_register(start),)
+        return self.partitions_of(start.bucket)
 
     def data_owners(self, partition: int, view: View | None = None) -> Owners:
         """By slot = shard index. A slot of an out node for which there is no substitute keeps it.
@@ -197,6 +202,15 @@ class _Placement:
             ranked.append((not placed, used[zone], position, node))
             used[zone] += placed
         return [node for *_, node in sorted(ranked)]
+
+
+@lru_cache(1024)
+def _partitions_of(bucket: BucketId, shift: int) -> Mapping[int, int]:
+    return Counter(sorted([_partition_of_shard(bucket, shard, shift) for shard in range(_shards(bucket))]))
+
+
+def _partition_of_shard(bucket: BucketId, shard: int, shift: int) -> int:
+    return xxhash.xxh3_64_intdigest(bucket + shard.to_bytes(2, "big")) >> shift
 
 
 def _shards(bucket: BucketId) -> int:

@@ -1,8 +1,12 @@
-"""A board: when an acceptor last changed which registers, in memory that other processes of its machine see (INV-29).
+"""A board: what an acceptor shows to the other processes of its machine, in memory that they share.
 
-It answers "has this register changed since mark n?" without a message, and the same of all registers of a bucket and
-space. These share slots, so the answer is "no" or "ask him". Pure: a board is a view of 64-bit words; who shares it,
-and knows that its acceptor lives, is `objstore.adapters.boards`.
+It answers two questions without a message, each with "no" or "ask him":
+
+    has this register changed since mark n, or any of its bucket and space?   by slots, which keys share (INV-29)
+    has anything been accepted for this key, or in this folder?               by a Bloom filter of names (INV-34)
+
+Pure: a board is a view of 64-bit words; who shares it, and knows that its acceptor lives, is
+`objstore.adapters.boards`.
 
 The acceptor writes while others read. Each word only rises and is written in one piece, and a change is on the board
 before anybody can learn of it otherwise: who sees a part of it is concurrent with it, and may take it or leave it.
@@ -13,13 +17,18 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-FORMAT: Final = 2  # of all below; processes that differ in it do not find each other's boards
+from xxhash import xxh3_64_intdigest
+
+FORMAT: Final = 3  # of all below; processes that differ in it do not find each other's boards
 _NOW: Final = 0  # the word with the newest mark,
-_ALL: Final = 1  # and that with the one at which all registers may have changed;
-_FIRST: Final = 2  # slots follow
-SLOTS: Final = 8190  # several for each change that a gateway may not have heard of
-WORDS: Final = _FIRST + SLOTS
+_ALL: Final = 1  # that with the one at which all registers may have changed,
+_FENCE: Final = 2  # and that with one more than the highest fence of any partition; 0: the names are not there yet
+_FIRST: Final = 3  # slots follow
+SLOTS: Final = 8189  # several for each change that a gateway may not have heard of
+NAMES_AT: Final = _FIRST + SLOTS  # and then the filter, to the end: two bits of one word for each name
+DEPTH_MAX: Final = 8  # of the folders that have a name: a key may lie in a thousand
 _SPACE_BYTES: Final = 17  # of a key: its bucket and space
+_FOLDER: Final = 1 << 32  # above all partitions
 
 
 def slot_of(key: bytes) -> int:
@@ -43,3 +52,49 @@ def post(board: memoryview, mark: int, key: bytes | None) -> None:
 def is_unchanged(board: memoryview, slot: int, mark: int) -> bool:
     """No register of that slot was changed after `mark`. Never so for a mark of another life."""
     return board[_ALL] <= mark <= board[_NOW] and board[slot] <= mark
+
+
+def name_of(partition: int, key: bytes) -> int:
+    return xxh3_64_intdigest(key, partition)
+
+
+def name_of_folder(partition: int, folder: bytes) -> int:
+    return xxh3_64_intdigest(folder, _FOLDER + partition)
+
+
+def folders_of(key: bytes) -> list[bytes]:
+    """Its beginnings that end with a slash and have a name, the shortest first."""
+    found: list[bytes] = []
+    end = _SPACE_BYTES
+    while len(found) < DEPTH_MAX and (end := key.find(b"/", end) + 1):
+        found.append(key[:end])
+    return found
+
+
+def folder_around(start: bytes, end: bytes) -> bytes:
+    """The longest one with a name that has all keys from `start` to below `end`; b"": none has."""
+    for folder in reversed(folders_of(start)):
+        if start < end <= folder[:-1] + b"0":  # which follows the slash
+            return folder
+    return b""
+
+
+def post_name(board: memoryview, name: int) -> bool:
+    """True: it was lacking."""
+    at = NAMES_AT + (name >> 12) % (len(board) - NAMES_AT)
+    before = board[at]
+    board[at] = after = before | 1 << (name & 63) | 1 << (name >> 6 & 63)
+    return after != before
+
+
+def post_fence(board: memoryview, tag: int) -> None:
+    """Some partition refuses lower tags. The first one says that all names are there."""
+    board[_FENCE] = max(board[_FENCE], tag + 1)
+
+
+def lacks(board: memoryview, name: int, tag: int) -> bool:
+    """Asked under this tag, its acceptor would say that he has accepted nothing of that name."""
+    if not 0 < board[_FENCE] <= tag + 1:
+        return False
+    word = board[NAMES_AT + (name >> 12) % (len(board) - NAMES_AT)]
+    return not word >> (name & 63) & word >> (name >> 6 & 63) & 1

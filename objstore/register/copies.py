@@ -136,6 +136,15 @@ class Copies:
         """Since when it has to be asked for changes."""
         return self._heard.get(node, 0)
 
+    def caught_up(self, marks: Mapping[NodeId, int]) -> dict[NodeId, int]:
+        """Each, or the later one of the same life up to which its acceptor was heard."""
+        later = dict(marks)
+        for node, mark in marks.items():
+            heard = self._heard.get(node, 0)
+            if heard > mark and heard >> COUNT_BITS == mark >> COUNT_BITS:
+                later[node] = heard
+        return later
+
     def lags(self, marks: Mapping[NodeId, int], by: int) -> bool:
         """Whether one of these acceptors, on whom copies rest, has made more changes than that since it was heard."""
         heard = self._heard
@@ -160,9 +169,9 @@ class Copies:
 
     def forget(self, node: NodeId) -> None:
         """Drop what rests on it: it does not say any more what it has changed."""
-        for key in [key for key, copy in self._copies.items() if node in copy.marks]:
-            self.drop(key)
-        self._heard.pop(node, None)
+        if self._heard.pop(node, None) is not None:  # else nothing does
+            for key in [key for key, copy in self._copies.items() if node in copy.marks]:
+                self.drop(key)
 
 
 def _resting(marks: dict[NodeId, int], best: tuple[NodeId, ...]) -> dict[NodeId, int]:

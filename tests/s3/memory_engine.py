@@ -59,13 +59,17 @@ class MemoryRegisters:
 
     def __init__(self, clock: Clock, *, boards: bool = False) -> None:
         self.boards = boards
+        self.still = None
         self.values: dict[RegisterKey, Value] = {}
         self._clock = clock
         self._ballots = BallotClock(1)
         self.ended_at = 0.0
 
     def peek(self, key: RegisterKey) -> Value | None:
-        return self.values.get(key) if self.boards else None
+        return self.values.get(key, ABSENT) if self.boards else None
+
+    def is_absent(self, key: RegisterKey) -> bool:
+        return self.peek(key) is ABSENT
 
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         await asyncio.sleep(0)

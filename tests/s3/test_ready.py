@@ -22,6 +22,7 @@ from gateway import ready
 from gateway.app import Gateway
 from objstore.adapters.randomness import SystemRandom
 from objstore.engine.identities import Identities
+from objstore.model import turnover
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.test_plain import MovedClock, World, signed
@@ -456,10 +457,10 @@ def test_answers_do_not_pile_up_for_a_client_that_does_not_read(rig: Rig) -> Non
 
 
 def test_what_is_noted_of_requests_that_came_once_is_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ready, "SEEN_MAX", 5)
+    monkeypatch.setattr(turnover, "COMERS_MAX", 5)
     for number in range(40):
         assert rig.ask(rig.request(more=f"X-Number: {number}\r\n")).status == 200
-    assert 0 < len(rig.gateway.running._server.gateway._ready._seen) <= 5
+    assert 0 < len(rig.gateway.running._server.gateway._ready._comers._seen) <= 5
 
 
 @pytest.mark.parametrize(("rig", "least"), [({}, 10_000), ({"cache_bytes": 40_000}, 1)], indirect=["rig"])

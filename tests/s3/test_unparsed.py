@@ -21,7 +21,7 @@ from gateway.app import BODY_BYTES_MAX
 from gateway.handlers.responses import Whole
 from tests.s3 import test_ready
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY
-from tests.s3.test_ready import RULES, Heard, Rig, X
+from tests.s3.test_ready import RULES, Heard, Rig, X, set_policy
 from tests.s3.wire import Wire
 
 rig = test_ready.rig
@@ -270,3 +270,31 @@ def test_policies_believe_only_a_proxy_of_ours(rig: Rig, status: int, condition:
     assert rig.ask(write(rig)).status == 403
     assert rig.ask(write(rig, x_forwarded_for="10.0.0.7", x_forwarded_proto="https")).status == status
     assert rig.parsed == parsed
+
+
+@pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2", "list_object_versions", "head_bucket"])
+def test_lists_need_no_parser_and_are_authorised_all_the_same(rig: Rig, operation: str) -> None:
+    method = "HEAD" if operation == "head_bucket" else "GET"
+    request = rig.request(rig.s3.generate_presigned_url(operation, Params={"Bucket": "mine"}), method)
+    parsed, before = rig.ask_handler(request), rig.parsed
+    assert parsed.status == 200 and (rig.ask(request), rig.parsed) == (parsed, before)
+    set_policy(rig.s3, "Deny", Action="s3:List*", Resource="arn:aws:s3:::mine")
+    assert rig.ask(request).status == 403
+
+
+def test_a_form_that_named_an_object_says_nothing_of_its_bucket(rig: Rig) -> None:
+    set_policy(rig.s3, "Allow", Action="s3:*")
+    for method, status in (("GET", 200), ("DELETE", 204)):
+        asked = [rig.request(f"{rig.world.url}/mine/{key}", method) for key in ("x", "", "x")]
+        assert [rig.ask(request).status for request in asked] == [status, 403, status]
+
+
+def test_a_long_list_is_in_flight_until_its_client_has_taken_it(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gateway.s3.answers.list_objects", lambda *_: LARGE)
+    rig.line.sendall(rig.request(rig.s3.generate_presigned_url("list_objects_v2", Params={"Bucket": "mine"})))
+    rig.line.recv(1, socket.MSG_PEEK)
+    rig.let_gateway_read()
+    assert rig.gateway.running.traffic.in_flight == 1
+    heard = rig.hear()
+    assert heard.body == LARGE and heard.headers["Content-Type"] == "application/xml"
+    assert rig.ask(rig.request()).body == b"one"

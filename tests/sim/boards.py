@@ -6,7 +6,7 @@ import random
 from collections.abc import Iterable, Mapping
 
 from objstore.model.ids import NodeId
-from objstore.register.board import WORDS
+from objstore.register.board import NAMES_AT
 
 
 class SimBoards:
@@ -17,8 +17,8 @@ class SimBoards:
         self._missed = missed
         self._boards: dict[str, tuple[NodeId, memoryview]] = {}  # by process
 
-    def offer(self, process: str, node: NodeId) -> memoryview:
-        self._boards[process] = node, memoryview(bytearray(8 * WORDS)).cast("Q")
+    def offer(self, process: str, node: NodeId, words: int = NAMES_AT + 1) -> memoryview:
+        self._boards[process] = node, memoryview(bytearray(8 * words)).cast("Q")
         return self._boards[process][1]
 
     def end(self, process: str) -> None:

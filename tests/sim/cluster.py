@@ -255,7 +255,7 @@ class SimCluster:
         )
         machine.service = service
         if self.boards is not None:
-            service.show_changes_on(self.boards.offer(machine.name, service.id))
+            service.show_on(self.boards.offer(machine.name, service.id, service.board_words))
         self.network.listen(machine.name, machine.name, service)
         lease = NodeLease(
             service.id, machine.name, machine.zone, machine.name, 1 << 30, 0, 1 << 30, machine.boots, "sim"

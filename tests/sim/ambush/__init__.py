@@ -28,6 +28,7 @@ from tests.sim.ambush.quorums import (
     withdrawn,
 )
 from tests.sim.ambush.renames import renames
+from tests.sim.ambush.still import still
 
 AMBUSHES: dict[str, Callable[[int], list[str]]] = {
     "amnesia": amnesia,
@@ -56,6 +57,7 @@ AMBUSHES: dict[str, Callable[[int], list[str]]] = {
     "rot": rot,
     "slow_put": slow_put,
     "split": split,
+    "still": still,
     "thin": thin,
     "unknown": unknown,
     "withdrawn": withdrawn,

@@ -125,7 +125,7 @@ CANARIES = (
     ),
     Canary(
         "look from before the commit",
-        "objstore.engine.registers",
+        "objstore.engine.running",
         (Edit("self._ended()", "pass"),),
         "pytest tests/unit/engine/test_shared_looks.py",
         "INV-8: a look at the bucket that began before the commit confirms it",

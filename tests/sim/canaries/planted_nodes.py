@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.sim.canaries.canary import Canary, Edit
 
 REGISTERS = "objstore.node.registers"
+LISTS = "objstore.node.register_lists"
 FRAGMENTS = "objstore.node.fragments"
 FRAGMENT_ROWS = "objstore.node.fragment_rows"
 PUTS = "objstore.node.puts"
@@ -109,21 +110,16 @@ CANARIES = (
     ),
     Canary(
         "whole of rows that wait",
-        REGISTERS,
-        (
-            Edit(
-                "before = [None] * len(asks) if self._lags(request) else self._wholes(request)",
-                "before = self._wholes(request)",
-            ),
-        ),
+        LISTS,
+        (Edit("list_pages, self._durable(span)", "list_pages, self._kv"),),
         "pytest tests/unit/node/test_register_pages.py",
         "INV-4: a page is told with the digest of a partition of which newer rows are durable and not in the store yet",
         limit=1,
     ),
     Canary(
         "page without rows that wait",
-        "objstore.node.register_pages",
-        (Edit("low <= place[kept] <= high", "low <= place[2:] < high"),),
+        LISTS,
+        (Edit("low <= at[1][_KEPT] <= high", "low <= at[1][2:] < high"),),
         "pytest tests/unit/node/test_register_pages.py",
         "INV-4: a page lacks a long name whose row waits behind the journal",
         limit=1,
@@ -138,15 +134,15 @@ CANARIES = (
     ),
     Canary(
         "whole of rows on their way",
-        REGISTERS,
-        (Edit("[None if ask.partition in moving else self.totals", "[self.totals"),),
+        LISTS,
+        (Edit("[None if ask.partition in moving else store.totals", "[store.totals"),),
         "pytest tests/unit/node/test_register_pages.py",
         "INV-4: a partition is vouched for as it was before what reads show of it already",
         limit=1,
     ),
     Canary(
         "whole of some other time",
-        REGISTERS,
+        LISTS,
         (Edit("then is not None and then == now", "then is not None"),),
         "pytest tests/unit/node/test_register_pages.py",
         "INV-4: a page is told with the digest of a partition that changed while it was read",

@@ -41,6 +41,7 @@ class DistantRegisters:
     """As `Registers`, of one gateway."""
 
     ended_at = float("inf")  # nothing is seen without waiting, so no look is shared
+    still = None
 
     def __init__(self, near: MemoryRegisters, random: Random) -> None:
         self.near = near
@@ -53,6 +54,9 @@ class DistantRegisters:
 
     def peek(self, key: RegisterKey) -> None:
         """Every read has to wait."""
+
+    def is_absent(self, key: RegisterKey) -> bool:
+        return False
 
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         await self._call()

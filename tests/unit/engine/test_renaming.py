@@ -192,8 +192,10 @@ def test_a_rename_that_was_cut_short_is_settled_by_who_needs_it(last: int, reads
         assert (leaving is not None) == (last < 3)
         engine.registers.boards = True  # type: ignore[attr-defined]
         await engine.get_bucket("b")
-        assert engine.watch("b", "old") is None, "INV-30: it may go without a change of its register, or has gone"
-        assert (engine.watch("b", "new") is not None) == done
+        old = engine.watch("b", "old")
+        assert old is None or (done and isinstance(old[0], NoSuchKey)), "INV-30: it may go while its register stays"
+        watched = engine.watch("b", "new")
+        assert watched is not None and isinstance(watched[0], NoSuchKey) != done
         if reads:
             assert await is_gone(engine, "old") == done and await is_gone(engine, "new") != done
         await put(engine, "old", SMALL)

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from objstore.engine.buckets import ENABLED
-from objstore.node import registers
+from objstore.node import register_lists
 from objstore.node.register_pages import list_pages
 from objstore.wire.messages import Page, RegPages
 from tests.sim.cluster import SimCluster
@@ -53,7 +53,7 @@ def test_lists_are_those_of_a_sorted_set_of_names(
             versions = await engine.list_versions("b", prefix=lead, delimiter="/")
             assert (lead + "b/" in versions.prefixes) == bool(versioning)
 
-    monkeypatch.setattr(registers, "list_pages", pages)
+    monkeypatch.setattr(register_lists, "list_pages", pages)
     run(main, 1)
 
 
@@ -73,6 +73,6 @@ def test_each_partition_tells_one_name_of_each_common_prefix_in_one_page(monkeyp
                 await engine.put_object("b", f"{number % 3}/{number}", body(b""), 0, {})
             assert (await engine.list_objects("b", delimiter="/")).prefixes == ["0/", "1/", "2/"]
 
-    monkeypatch.setattr(registers, "list_pages", pages)
+    monkeypatch.setattr(register_lists, "list_pages", pages)
     run(main, 1)
     assert max(len(page.names) for page in told) == 3 and not any(page.more for page in told)

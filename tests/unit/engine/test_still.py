@@ -1,16 +1,25 @@
-"""Lists of a bucket that holds still ask nobody, and show all the same what others write (INV-32)."""
+"""Of a bucket that holds still (INV-32), and of what is absent (INV-34), few nodes are asked or none; what others write
+shows all the same."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from objstore.engine.batching import ReadBatches
+from objstore.engine.listed import Listed
+from objstore.engine.pages import HEDGE_S
 from objstore.engine.peers import Peers
+from objstore.engine.types import Deleted, WriteCondition
 from objstore.engine.vouching import TRUSTED_S
-from objstore.wire.messages import RegPages, Request
+from objstore.model.errors import NoSuchKey
+from objstore.model.records import Space
+from objstore.wire.messages import RegPages, RegPrepare, RegReads, Request
 from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -24,22 +33,45 @@ class Lister:
 
     def __init__(self, sim: SimCluster, asked: list[Request]) -> None:
         self.sim = sim
-        self._asked = asked
+        self.engine = sim.engines[0]
+        self.asked = asked
 
-    async def put(self, key: str, bucket: str = "b") -> None:
-        await self.sim.engines[1].put_object(bucket, key, body(b"x"), 1, {})
+    async def put(self, key: str, bucket: str = "b", data: bytes = b"x") -> None:
+        await self.sim.engines[1].put_object(bucket, key, body(data), len(data), {})
 
     async def look(self) -> tuple[list[str], bool]:
         """The keys, and whether a node was asked for them."""
-        self._asked.clear()
-        return (await self.sim.engines[0].list_objects("b")).keys, bool(self._asked)
+        self.asked.clear()
+        return (await self.sim.engines[0].list_objects("b")).keys, bool(self.asked)
 
     async def settle(self) -> None:
-        """Pages are read, kept, and vouched for."""
-        await asyncio.sleep(0.5)
-        for _ in range(4):
-            await self.look()
+        """Pages are read and kept, and the next poll is not due for a while."""
+        for _ in range(2):
+            await asyncio.sleep(TRUSTED_S)
+            for _ in range(4):
+                await self.look()
+                await asyncio.sleep(0.02)
         assert not (await self.look())[1]
+
+    async def read(self, key: str) -> tuple[bytes | None, int]:
+        """Its bytes, and how many nodes were asked."""
+        self.asked.clear()
+        try:
+            return (await self.engine.head_object("b", key)).data, len(self.asked)
+        except NoSuchKey:
+            return None, len(self.asked)
+
+    async def listed(self, meanwhile: Callable[[], Awaitable[None]] | None = None) -> tuple[list[str], bool]:
+        """The keys, and whether they were kept."""
+        made = []
+
+        async def make() -> bytes:
+            if meanwhile is not None:
+                await meanwhile()
+            made.append(await self.engine.list_objects("b"))
+            return " ".join(made[0].keys).encode()
+
+        return (await self.engine.listed("b", "all", make)).decode().split(), not made
 
 
 Script = Callable[[Lister], Awaitable[None]]
@@ -48,12 +80,12 @@ Script = Callable[[Lister], Awaitable[None]]
 @pytest.fixture
 def play(monkeypatch: pytest.MonkeyPatch) -> Callable[[Script], None]:
     asked: list[Request] = []
-    call = Peers.call
+    named = Peers._named
 
-    def counted(self: Peers, node: Any, request: Request, *rest: Any, **options: Any) -> Any:
-        if isinstance(request, RegPages):
+    def counted(self: Peers, node: Any, request: Request) -> Any:
+        if isinstance(request, RegPages | RegReads | RegPrepare):
             asked.append(request)
-        return call(self, node, request, *rest, **options)
+        return named(self, node, request)
 
     async def main(script: Script) -> None:
         async with SimCluster(1, nodes=6, boards=SimBoards()) as sim:
@@ -64,7 +96,7 @@ def play(monkeypatch: pytest.MonkeyPatch) -> Callable[[Script], None]:
             await lister.settle()
             await script(lister)
 
-    monkeypatch.setattr(Peers, "call", counted)
+    monkeypatch.setattr(Peers, "_named", counted)
     return lambda script: run(lambda: main(script), 1)
 
 
@@ -94,7 +126,6 @@ def test_nodes_are_asked_again_after_a_while(play: Callable[[Script], None]) -> 
     async def script(lister: Lister) -> None:
         await asyncio.sleep(TRUSTED_S)
         assert await lister.look() == (KEYS, True)
-        assert await lister.look() == (KEYS, False)
 
     play(script)
 
@@ -113,5 +144,140 @@ def test_boards_do_not_vouch_after(event: str, play: Callable[[Script], None]) -
             else:
                 sim.boards.offer(machine.name, machine.service.id)
         assert await lister.look() == (KEYS, True)
+
+    play(script)
+
+
+def test_what_is_not_known_is_asked_of_one_replica(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        assert (await lister.engine.list_objects("b", delimiter="1")).prefixes == ["k01", "k1"]
+        partitions = [ask.partition for one in lister.asked if isinstance(one, RegPages) for ask in one.asks]
+        assert 10 < len(partitions) == len(set(partitions))
+        assert [await lister.read(KEYS[0]) for _ in range(2)] == [(b"x", 1), (b"x", 0)]
+        for key in KEYS[:2]:
+            await lister.put(key, data=b"new")
+            data, asked = await lister.read(key)
+            assert data == b"new" and asked > 1
+
+    play(script)
+
+
+def test_one_replica_does_not_speak_for_what_it_alone_has_accepted_since(
+    play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def script(lister: Lister) -> None:
+        read, writes = ReadBatches.read, []
+
+        async def late(batches: ReadBatches, target: Any, nodes: Any) -> Any:
+            if len(nodes) == 1:
+                others = [one.name for one in lister.sim.machines if one.service and one.service.id not in nodes]
+                lister.sim.network.blocked = {("gateway2", name) for name in others}
+                writes.append(asyncio.create_task(lister.put(KEYS[0], data=b"not chosen")))
+                await asyncio.sleep(0.1)
+            return await read(batches, target, nodes)
+
+        await lister.put("other")  # the writer knows the bucket without a question
+        monkeypatch.setattr(ReadBatches, "read", late)
+        _, asked = await lister.read(KEYS[0])
+        assert writes and asked > 1
+        writes[0].cancel()
+
+    play(script)
+
+
+def test_a_list_that_comes_again_is_kept_until_the_bucket_changes(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        assert [await lister.listed() for _ in range(3)] == [(KEYS, False), (KEYS, False), (KEYS, True)]
+        await lister.settle()
+        assert await lister.listed() == (KEYS, True)
+        await lister.put("new")
+        assert await lister.listed() == ([*KEYS, "new"], False)
+        await lister.settle()
+        assert await lister.listed() == ([*KEYS, "new"], False)
+
+    play(script)
+
+
+def test_no_list_is_kept_that_met_a_change_nor_more_than_there_is_room_for(
+    play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def script(lister: Lister) -> None:
+        listed = Listed(lister.engine._buckets, lister.engine.registers.still)
+        lister.engine.listed = listed.get
+        await lister.listed()
+        await lister.listed(partial(lister.put, "new"))
+        assert not listed._kept, "the bucket has those digests again when that key is deleted and forgotten"
+        await lister.settle()
+        for number in range(400):
+            await listed.get("b", number // 2, partial(asyncio.sleep, 0, bytes(10_000)))
+        assert 0 < len(listed._kept) < 10
+
+    monkeypatch.setattr("objstore.engine.listed.BYTES_MAX", 100_000)
+    play(script)
+
+
+def test_what_is_absent_from_a_bucket_says_nothing_of_the_next_with_its_name(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        other = lister.sim.engines[1]
+        for key in KEYS:
+            await other.delete_object("b", key)
+        await lister.settle()
+        await lister.read("new")
+        await asyncio.sleep(0.15)
+        assert [await lister.listed() for _ in range(3)][-1] == ([], True) and lister.engine.watch("b", "new")
+        await other.delete_bucket("b")
+        await other.create_bucket("b")
+        await lister.put("new")
+        assert lister.engine.watch("b", "new") is None
+        assert await lister.listed() == (["new"], False)
+
+    play(script)
+
+
+def test_nobody_is_asked_for_keys_and_folders_that_never_were(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        engine = lister.engine
+        await engine.list_objects("b", prefix="other/")
+        await asyncio.sleep(0.15)  # boards count once their nodes have answered
+        assert await lister.read("dir/new") == (None, 0)
+        assert await engine.delete_object("b", "dir/new") == Deleted()
+        with pytest.raises(NoSuchKey):
+            await engine.delete_object("b", "dir/new", condition=WriteCondition(if_match="*"))
+        assert not (await engine.list_objects("b", prefix="dir/")).keys and not lister.asked
+        await lister.put("dir/new")
+        assert (await lister.read("dir/new"))[0] == b"x"
+        assert (await engine.list_objects("b", prefix="dir/")).keys == ["dir/new"]
+        await engine.configure_bucket("b", lambda bucket: replace(bucket, versioning="Enabled"))
+        assert (await engine.delete_object("b", "never")).marker
+
+    play(script)
+
+
+def test_the_parts_of_an_upload_are_looked_for_in_one_partition(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        upload = await lister.engine.create_upload("b", "key", {})
+        for number in (1, 2, 10_000):
+            await lister.sim.engines[1].put_part("b", "key", upload, number, body(b"x"), 1)
+        assert len((await lister.engine.list_parts("b", "key", upload)).parts) == 3
+        assert len({ask.partition for one in lister.asked if isinstance(one, RegPages) for ask in one.asks}) == 1
+
+    play(script)
+
+
+def test_who_is_slow_to_read_rows_tells_no_more_pages(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        still, loop = lister.engine.registers.still, lister.sim.loop
+        assert still is not None
+        poll = still.of_bucket((await lister.engine.get_bucket("b")).id, Space.OBJECT)
+        assert poll is not None
+        teller = next(iter(poll.alike.values())).teller
+        loop.slow_jobs[lister.engine.peers.topology.node(teller).name] = 2.0
+        took = []
+        for number in range(20):
+            began = loop.time()
+            assert (await lister.engine.list_objects("b", delimiter=f"-{number}")).keys == KEYS
+            took.append(loop.time() - began)
+            await asyncio.sleep(0.1)
+        assert max(took[10:]) < HEDGE_S < max(took) < 3 * HEDGE_S
 
     play(script)

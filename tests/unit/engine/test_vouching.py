@@ -15,7 +15,8 @@ from objstore.engine.vouching import BEHIND_MAX, TRUSTED_S, Vouching
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
 from objstore.node.changed import Changed
-from objstore.register.board import slot_of
+from objstore.placement.topology import MetaView
+from objstore.register.board import post_fence, post_name, slot_of
 from objstore.wire.messages import RegChanged, RegChanges
 from tests.sim.boards import SimBoards
 from tests.sim.loop import run
@@ -160,5 +161,31 @@ def test_a_change_of_another_key_in_the_same_slot_costs_one_question() -> None:
         acceptors, _, vouching = await with_boards(A, B)
         acceptors.changed[A].add(neighbour)
         assert await vouching.read(b"key", 4) == await vouching.read(b"key", 4) == VALUE and acceptors.asked == [A]
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("event", ["named", "fenced", "ended", "silent", "joint"])
+def test_a_register_is_absent_by_a_majority_of_boards_whose_nodes_answer(event: str) -> None:
+    async def main() -> None:
+        acceptors, boards, view = Acceptors(), SimBoards(), MetaView(4, ((A, B, C),))
+        vouching = Vouching(cast(Peers, acceptors), lambda: 10.0, boards)
+        for node in (A, B, D):
+            post_fence(boards.offer(node, node), 4)
+        assert not vouching.is_absent(view, 7, boards.living())
+        await asyncio.sleep(TRUSTED_S / 2)
+        assert vouching.is_absent(view, 7, boards.living())
+        if event == "named":
+            post_name(boards.living()[B], 7)
+        elif event == "fenced":
+            post_fence(boards.living()[B], 5)
+        elif event == "ended":
+            boards.end(B)
+        elif event == "silent":
+            acceptors.slow = {B}
+            await asyncio.sleep(TRUSTED_S)
+        else:
+            view = view._replace(tag=5)
+        assert not vouching.is_absent(view, 7, boards.living())
 
     run(main, 1)

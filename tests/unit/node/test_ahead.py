@@ -488,11 +488,11 @@ def test_lists_go_on_while_the_index_takes_no_rows_and_show_what_waits() -> None
         await accept(node, b"bb", 8)
         await ask(node, RegPrepare(P, TAG, key(b"d"), ballot(9)))
         expected = [(b"a", b"l"), (b"b", b"new"), (b"bb", b"l"), (b"c", b"l")]
-        assert await listed() == expected and wholes == [b""], "nobody vouches for rows that wait"
+        assert await listed() == expected
         with pytest.raises(InsufficientStorage):  # repair wants the states, and can wait
             await ask(node, RegScan(P, TAG, BUCKET, Space.OBJECT, b"", b"", 10, with_state=True))
         rig.sim_kv.fail_commit = None
         await level(node)
-        assert await listed() == expected and wholes[1]
+        assert await listed() == expected and wholes[0] == wholes[1] != b""
 
     with_node(test)

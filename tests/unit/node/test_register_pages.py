@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from objstore.model.clock import ZERO
 from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, RegisterKey, Space, encode
 from objstore.node import register_rows
+from objstore.node.pace import Pace
 from objstore.node.service import NodeService
 from objstore.ports import Later
 from objstore.wire.messages import (
@@ -140,24 +142,18 @@ def test_nobody_vouches_for_the_whole_while_a_read_may_show_more_than_was_settle
     with_node(check)
 
 
-@pytest.mark.parametrize("when", ["flushed", "before", "while", "after", "dropped"])
+@pytest.mark.parametrize("when", ["before", "while", "after", "dropped"])
 def test_the_whole_is_told_beside_a_page_only_if_the_rows_were_just_that(when: str, monkeypatch: Any) -> None:
     """A register that is written meanwhile may be in the page and not in the digest, or the other way round."""
 
     async def check(rig: Rig, node: NodeService) -> None:
-        store = node._registers
         await accept(node, b"a", 1)
         (quiet,) = await pages(node, 9, PageAsk(P, 0, b"", True))
         assert quiet.whole == await whole_of(node, P)
-        listed = store._paging.run
+        listed = Pace.run
         waiting: list[Any] = []
 
-        def done() -> asyncio.Future[None]:
-            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            future.set_result(None)
-            return future
-
-        async def beside(work: Any, *args: Any) -> Any:
+        async def beside(*args: Any) -> Any:
             if when == "before":
                 await accept(node, b"b", 2)
                 await level(node)
@@ -166,16 +162,12 @@ def test_the_whole_is_told_beside_a_page_only_if_the_rows_were_just_that(when: s
             if when == "dropped":
                 waiting.append(asyncio.create_task(ask(node, RegDrop([P], 1))))
                 await asyncio.sleep(0)
-            found = await listed(work, *args)
+            found = await listed(*args)
             if when == "after":
                 await accept(node, b"b", 2)
             return found
 
-        monkeypatch.setattr(store._paging, "run", beside)
-        if when == "flushed":  # what was submitted after the flush is durable, and not in the rows
-            await accept(node, b"b", 2)
-            assert node._commits.ahead
-            monkeypatch.setattr(node._commits, "flush", done)
+        monkeypatch.setattr(Pace, "run", beside)
         (page,) = await pages(node, 9, PageAsk(P, 0, b"", True))
         assert page.digest and page.whole == b""
         assert page.names == ([b"a", b"b"] if when == "before" else [b"a"])
@@ -191,9 +183,7 @@ def test_the_whole_is_told_beside_a_page_only_if_the_rows_were_just_that(when: s
 @pytest.mark.parametrize("quick_s", [0.0, 1.0])
 @pytest.mark.parametrize("is_durable", [True, False])
 @pytest.mark.parametrize("lead", [b"", b"long" * 200], ids=["short", "cut"])
-def test_rows_that_wait_go_into_the_store_only_for_a_page_that_may_show_them(
-    lead: bytes, is_durable: bool, quick_s: float
-) -> None:
+def test_rows_that_wait_are_in_pages_and_scans_without_a_commit(lead: bytes, is_durable: bool, quick_s: float) -> None:
     async def check(rig: Rig, node: NodeService) -> None:
         await accept(node, b"a", 1)
         await level(node)
@@ -207,8 +197,40 @@ def test_rows_that_wait_go_into_the_store_only_for_a_page_that_may_show_them(
             await begun.done
         asks = PageAsk(4, 0, lead + b"mm", True), PageAsk(P, 0, lead + b"m", True)
         assert [page.names for page in await pages(node, 9, *asks, end=lead + b"n")] == [[], [lead + b"m"]]
+        await accept(node, b"a", 4, listing=b"newer")
+        (page,) = await pages(node, 9, PageAsk(P, 0, b"", True))
+        scanned, _ = await node.handle(RegScan(P, 0, BUCKET, Space.OBJECT, b"", b"", 9), b"")
+        assert isinstance(scanned, RegScanned) and (scanned.names, scanned.listings) == (page.names, page.listings)
+        assert rig.sim_kv.commits == commits and page.whole
+        await level(node)
+        assert await pages(node, 9, PageAsk(P, 0, b"", True)) == [page]
 
     with_node(check, quick_s=quick_s)
+
+
+def test_a_page_does_not_fail_with_a_write_that_finds_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "full")
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        await accept(node, b"a", 1)
+        monkeypatch.setattr(node._commits._journal, "append", full)
+        node.begin(accepting(b"b", 2), b"")
+        assert [page.names for page in await pages(node, 9, PageAsk(P, 0, b"", True))] == [[b"a"]]
+
+    with_node(check)
+
+
+def test_many_rows_that_wait_go_into_the_store_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        for name in (b"a", b"b", b"c", b"d"):
+            await accept(node, name, 1)
+        assert len(node._commits.ahead) > 2
+        (page,) = await pages(node, 9, PageAsk(P, 0, b"", True))
+        assert len(page.names) == 4 and not node._commits.ahead
+
+    monkeypatch.setattr("objstore.node.register_lists.LOOKED_THROUGH_MAX", 2)
+    with_node(check, quick_s=1.0)
 
 
 def test_long_names_are_not_read_again_for_each_common_prefix(monkeypatch: pytest.MonkeyPatch) -> None:
