@@ -29,6 +29,7 @@ LARGE = 64 * MIB
 LARGE_OBJECTS = 8
 FEW_KEYS = 10_000
 REPAIRED = 8 * MIB  # the size of objects
+REPAIR_READS = 5  # for each byte that it writes, one after the other: four shards, and the new one back
 GETS_PER_S = 20  # beside repair
 OUT_AFTER_S = 2.0
 
@@ -170,7 +171,10 @@ def main(words: Sequence[str] | None = None) -> int:
     parts = arguments.parts.split(",")
     if not PARTS.keys() >= set(parts):
         found.error(f"--parts: there are {', '.join(PARTS)}")
-    machine = [Figure(name, value, "") for name, value in (limits.of_machine() | limits.of_disk()).items()]
+    disk = limits.of_disk()
+    if disk:
+        disk["disk, as repair uses it MB/s"] = 1 / (1 / disk["disk write MB/s"] + REPAIR_READS / disk["disk read MB/s"])
+    machine = [Figure(name, value, "") for name, value in (limits.of_machine() | disk).items()]
     steal = limits.Steal()
     reached = {name: value for part in parts for name, value in PARTS[part](arguments).items()}
     machine.append(Figure("cores stolen by the host %", 100 * steal.share(), ""))

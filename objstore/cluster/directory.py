@@ -230,7 +230,7 @@ class Directory:
         return found
 
     def _take_map(self, raw: bytes, found: ClusterMap) -> None:
-        self.topology = Topology(found)
+        self.topology = Topology(found, self.topology)
         self.raw_map = raw
         self._announce()
 

@@ -7,22 +7,13 @@ for a thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
 
 from objstore.codec.envelope import CHECKSUM, open_cell, seal
 from objstore.codec.erasure import Codec
 from objstore.codec.stripes import SegmentShape, pad
-from objstore.model.buffers import fresh_buffer
 from objstore.model.errors import Corrupt
 from objstore.model.manifest import FragmentId
 from objstore.ports import Buffer
-
-
-class Remade(NamedTuple):
-    """Windows by shard. `bad`: why those that were read do not verify; then nothing was made."""
-
-    windows: Mapping[int, Buffer]
-    bad: Mapping[int, Corrupt]
 
 
 def window_length(shape: SegmentShape, shard: int, stripes: range) -> int:
@@ -112,9 +103,11 @@ def remake(
     fragment: Callable[[int], FragmentId],
     stripes: range,
     read: Mapping[int, Buffer],
-    wanted: Sequence[int],
-) -> Remade:
-    """The wanted shards' windows: as they were read, or decoded from k others. `fragment`: the id of a shard."""
+    wanted: Mapping[int, memoryview],
+) -> dict[int, Corrupt]:
+    """Fill the windows `wanted`: as they were read, or decoded from k others. `fragment`: the id of a shard.
+
+    Returns why those that were read do not verify, by shard; then nothing was made."""
     bad: dict[int, Corrupt] = {}
     for shard, window in read.items():
         try:
@@ -122,10 +115,12 @@ def remake(
         except Corrupt as error:
             bad[shard] = error
     if bad:
-        return Remade({}, bad)
-    made = {j: memoryview(fresh_buffer(window_length(shape, j, stripes))) for j in wanted if j not in read}
-    if made:
+        return bad
+    if made := {shard: window for shard, window in wanted.items() if shard not in read}:
         decode(codec, shape, stripes, {shard: memoryview(window) for shard, window in read.items()}, made)
-    for shard, window in made.items():
-        _seal_cells(fragment(shard), shape, stripes, window)
-    return Remade({shard: made[shard] if shard in made else read[shard] for shard in wanted}, {})
+    for shard, place in wanted.items():
+        if shard in made:
+            _seal_cells(fragment(shard), shape, stripes, place)
+        else:
+            place[:] = read[shard]
+    return {}

@@ -67,7 +67,9 @@ class Known:
         pages: Mapping[int, Page],
         rollup: Rollup = FLAT,
     ) -> None:
-        """Pages just read. Of a partition that changes from one list to the next nothing is kept."""
+        """Pages just read. Of a partition that changes from one list to the next nothing is kept. With a delimiter
+        nothing of the others either: nodes keep such pages (INV-35), and one that is outdated here costs a round."""
+        is_busy = rollup != FLAT and any([self._differs((bucket, space, p, rollup), one) for p, one in pages.items()])
         for partition, page in pages.items():
             if not page.whole:
                 continue
@@ -77,12 +79,15 @@ class Known:
             if held is None or held.whole != page.whole:
                 held = _Partition(page.whole)
                 held.bytes += len(rollup.delimiter)
-            else:
+            elif not is_busy:
                 held.add(starts[partition], after(page) or end or _LAST, page)
             self._bytes += held.bytes
             self._partitions[key] = held
         while self._bytes > self._bytes_max:
             self._bytes -= self._partitions.pop(next(iter(self._partitions))).bytes
+
+    def _differs(self, key: _Key, page: Page) -> bool:
+        return key not in self._partitions or self._partitions[key].whole != page.whole
 
 
 class _Partition:

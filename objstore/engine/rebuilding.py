@@ -59,6 +59,9 @@ VERIFY_TIMEOUT_S = 60.0
 Slot = Callable[[int], AbstractAsyncContextManager[None]]
 """An operation that writes so many bytes: entered when it may begin, left when it is done (pace of repair)."""
 
+Buffers = Callable[[NodeId, int, int], memoryview]
+"""As `Peers.buffer_for`: a shard is made where its node can write it from."""
+
 
 @dataclass(frozen=True, slots=True)
 class Job:
@@ -94,7 +97,8 @@ def _freely(count: int) -> AbstractAsyncContextManager[None]:
 class Rebuilder:
     """`backfill`: no client waits, and what it writes is no new data, so that nodes take it for longer."""
 
-    def __init__(self, calls: Calls, *, backfill: bool = True) -> None:
+    def __init__(self, calls: Calls, buffers: Buffers, *, backfill: bool = True) -> None:
+        self._buffers = buffers
         self._calls = calls
         self._backfill = backfill
 
@@ -131,7 +135,7 @@ class Rebuilder:
     async def _header(self, job: Job) -> EnvelopeHeader:
         """From any holder whose header reads well and names this segment."""
         problem: ObjstoreError = QuorumLost("no node that holds a shard of this segment answers")
-        for shard, nodes in job.holders.items():
+        for shard, nodes in sorted(job.holders.items(), key=lambda held: not all(map(self._calls.is_up, held[1]))):
             for node in nodes:
                 try:
                     request = FragHead(job.fragment(shard).pack())
@@ -171,26 +175,28 @@ class Rebuilder:
         try:
             for first in range(0, shape.stripes, step):
                 stripes = range(first, min(first + step, shape.stripes))
-                async with slot(sum(window_length(shape, writer.shard, stripes) for writer in writers)):
-                    made = await self._remake(job, shape, source, stripes, [writer.shard for writer in writers])
+                lengths = {writer.shard: window_length(shape, writer.shard, stripes) for writer in writers}
+                async with slot(sum(lengths.values())):
+                    wanted = {writer.shard: writer.window(self._buffers, lengths[writer.shard]) for writer in writers}
+                    await self._remake(job, shape, source, stripes, wanted)
+                    del wanted  # else the next ones need other memory
                     for writer in writers:
-                        await writer.add(made[writer.shard], is_all=shape.stripes <= step)
+                        await writer.send()
             async with slot(0):
                 for writer in writers:
                     await writer.finish()
+                for writer in writers:
+                    await self._verify(writer.target, writer.fragment.pack())
         except BaseException:
             for writer in writers:
                 await writer.abort()
             raise
-        async with slot(0):
-            for writer in writers:
-                await self._verify(writer.target, writer.fragment.pack())
         return [Stored(writer.fragment.pack(), writer.target, writer.length) for writer in writers]
 
     async def _remake(
-        self, job: Job, shape: SegmentShape, source: _Source, stripes: range, wanted: Sequence[int]
-    ) -> Mapping[int, Buffer]:
-        """Windows of the wanted shards, made of verified cells only."""
+        self, job: Job, shape: SegmentShape, source: _Source, stripes: range, wanted: Mapping[int, memoryview]
+    ) -> None:
+        """Fill the windows of the wanted shards, from verified cells only."""
         codec = get_codec(job.blob.codec, job.blob.k, job.blob.m)
         read: dict[int, Read] = {}
         while True:
@@ -198,12 +204,12 @@ class Rebuilder:
             windows = {shard: found.window for shard, found in read.items()}
             work = functools.partial(remake, codec, shape, job.fragment, stripes, windows, wanted)
             if sum(map(len, windows.values())) < THREAD_FROM:
-                made = work()
+                bad = work()
             else:
-                made = await asyncio.get_running_loop().run_in_executor(None, work)
-            if not made.bad:
-                return made.windows
-            for shard, error in made.bad.items():
+                bad = await asyncio.get_running_loop().run_in_executor(None, work)
+            if not bad:
+                return
+            for shard, error in bad.items():
                 node = read.pop(shard).node
                 source.drop(shard, node, error)
                 await self._accuse(node, job.fragment(shard))
@@ -241,6 +247,7 @@ class _Source:
         self._shape = shape
         self._sources = [(shard, node) for shard in sorted(holders) for node in holders[shard][:1]]
         self._sources += [(shard, node) for shard in sorted(holders) for node in holders[shard][1:]]
+        self._sources.sort(key=lambda source: not calls.is_up(source[1]))  # it may have fallen silent since the plan
         self._problem = "too few shards answer"
 
     async def fill(self, read: dict[int, Read], stripes: range) -> None:
@@ -283,16 +290,27 @@ class _Writer:
         self._header = encode_header(header)
         self._stream: int | None = None
         self._offset = 0
+        self._next: memoryview | None = None
         self.fragment = FragmentId(BlobId(header.blob), header.segment, header.shard)
         self.shard = header.shard
         self.target = target
         self.length = envelope_length(header)
 
-    async def add(self, window: Buffer, *, is_all: bool) -> None:
-        """is_all: there will be no other window."""
-        if is_all:
+    def window(self, buffers: Buffers, length: int) -> memoryview:
+        """The next one, to be filled before `send`."""
+        head = len(self._header)
+        if head + length < self.length:
+            self._next = buffers(self.target, length, self._offset or head)
+            return self._next
+        self._next = buffers(self.target, self.length, 0)
+        self._next[:head] = self._header
+        return self._next[head:]
+
+    async def send(self) -> None:
+        data, self._next = self._next, None
+        assert data is not None
+        if len(data) == self.length:
             request = FragPut(self._partition, self.fragment.pack(), self._backfill)
-            data = b"".join((self._header, window))
             await ask(self._calls, self.target, request, Ok, data, timeout_s=WRITE_TIMEOUT_S)
             return
         if self._stream is None:
@@ -300,7 +318,7 @@ class _Writer:
             opened, _ = await ask(self._calls, self.target, opening, FragOpened, timeout_s=WRITE_TIMEOUT_S)
             self._stream = opened.stream
             await self._write(self._stream, self._header)
-        await self._write(self._stream, window)
+        await self._write(self._stream, data)
 
     async def _write(self, stream: int, data: Buffer) -> None:
         request = FragWrite(stream, self._offset)

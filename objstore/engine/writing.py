@@ -385,7 +385,7 @@ class SegmentWriter:
                 if isinstance(sink, OneShot):
                     await sink.offer(node)
                 else:
-                    await Rebuilder(self._peers, backfill=False).run(job)
+                    await Rebuilder(self._peers, self._peers.buffer_for, backfill=False).run(job)
         except TimeoutError:
             sink.error = DeadlineExceeded(f"node {node} did not take a shard within {PLACE_S:g} s")
             return False

@@ -7,6 +7,7 @@ replace them.
 from __future__ import annotations
 
 import ctypes
+import mmap
 from collections.abc import Callable
 
 # A prototype of our own, as in `codec.isal`: it runs with the GIL held and raises MemoryError.
@@ -32,3 +33,8 @@ def aligned_buffer(length: int, border: int) -> memoryview:
 def fresh_buffer(length: int) -> bytearray:
     """Its contents are arbitrary, and may be those of anything that this process held: overwrite all of it."""
     return bytearray(length) if length < _SMALL else _new_bytearray(None, length)
+
+
+def untouched_zeros(length: int) -> memoryview:
+    """Only pages that are written take memory, and all of it goes back to the system with the last view."""
+    return memoryview(mmap.mmap(-1, length, mmap.MAP_PRIVATE))

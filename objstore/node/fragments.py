@@ -32,7 +32,7 @@ from objstore.node.space import Space
 from objstore.node.stored import AS_IT_IS, READ_BYTES, Damage, How, find_damage
 from objstore.node.toll import Toll
 from objstore.node.trimming import TrimFence
-from objstore.node.volumes import Extent, Volumes, is_beyond, volume_path
+from objstore.node.volumes import DIRECT_BYTES_MIN, Extent, Volumes, is_beyond, volume_path
 from objstore.ports import KV, Buffer, Clock, Write
 from objstore.wire.messages import (
     FragDelete,
@@ -270,6 +270,9 @@ class FragmentStore:
             return find_damage(file, held.extent, held.header_length, fragment, self._cluster_id, how)
 
         try:
+            volume, offset, length = held.extent
+            if not how.fresh and length < DIRECT_BYTES_MIN and self._volumes.file(volume).is_cached(length, offset):
+                return look()  # as after a repair: a thread would cost more
             return await asyncio.get_running_loop().run_in_executor(None, look)
         except FileNotFoundError:
             number = held.extent.volume  # nothing more goes into it; `quarantine_lost` sees to the rest of what it had

@@ -10,6 +10,7 @@ from array import array
 from collections.abc import Iterable
 from typing import Final
 
+from objstore.model.buffers import untouched_zeros
 from objstore.register.board import NAMES_AT, folders_of, name_of, name_of_folder, post_fence, post_name
 
 WORDS_MIN: Final = 1 << 18  # of the filter; with a million names one in sixty is asked for in vain
@@ -29,7 +30,7 @@ class Names:
             if (above := place[: place.rfind(b"/") + 1]) not in self._folders:
                 found.extend(self._new_folders(partition, above))
         self.board_words = NAMES_AT + max(WORDS_MIN, len(found))
-        self._board = memoryview(bytearray(8 * self.board_words)).cast("Q")
+        self._board = untouched_zeros(8 * self.board_words).cast("Q")
         for name in found:
             post_name(self._board, name)
 

@@ -29,6 +29,7 @@ from objstore.ports import Clock, Disk
 @dataclass(slots=True)
 class Demand:
     calls: int = 0  # for which somebody outside the cluster waited
+    backfill: int = 0  # that made shards or replicas again, or moved them
 
 
 class Parts(NamedTuple):

@@ -41,6 +41,15 @@ class Reads:
         self._missed: OrderedDict[tuple[bytes, int], int] = OrderedDict()  # how often; the latest last
         self._slow_reads = 0
 
+    def begin_head(self, request: FragHead, payload: Buffer) -> tuple[Reply, Buffer] | None:
+        """None: it is for `head`."""
+        held = self._store.find(request.fragment)
+        header = memoryview(bytearray(held.header_length))
+        with contextlib.suppress(OSError):
+            if self._volumes.file(held.extent.volume).read_cached(header, held.extent.offset):
+                return Ok(), header
+        return None
+
     async def head(self, request: FragHead, payload: Buffer) -> tuple[Reply, Buffer]:
         held = self._store.find(request.fragment)
         return Ok(), await self._copy(request.fragment, held, held.extent.offset, held.header_length)

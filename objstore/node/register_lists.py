@@ -9,17 +9,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from objstore.model.errors import InsufficientStorage
+from objstore.model.limits import SCAN_BYTES_MAX
 from objstore.node import register_rows as rows
 from objstore.node.commit import GroupCommit
+from objstore.node.kept_pages import KeptPages
 from objstore.node.overlaid import Overlaid
 from objstore.node.pace import Pace
 from objstore.node.register_changes import Whole
-from objstore.node.register_pages import NO_PAGE, list_pages, scan_page
+from objstore.node.register_pages import NO_PAGE, Question, list_pages, scan_page, size_of
 from objstore.node.registers import RegisterStore
 from objstore.ports import KV, Buffer, Scans
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, RegScan, RegStale, Reply
@@ -32,30 +34,41 @@ _Answer = tuple[RegPaged, Buffer]
 _Wholes = Sequence[Whole | None]
 
 
+class _Begun(NamedTuple):
+    """A request at one moment; the lists go by its asks."""
+
+    request: RegPages
+    kept: Sequence[Page | None]
+    unread: Sequence[PageAsk | None]
+    wholes: _Wholes
+    mark: int
+    queued: Sequence[bytes]  # places, in byte order, if there will be pages to keep
+
+
 class RegisterLists:
     def __init__(self, store: RegisterStore, kv: KV, commits: GroupCommit, paging: Pace) -> None:
         self._store = store
         self._kv = kv
         self._commits = commits
         self._paging = paging
+        self._kept = KeptPages(store.places_since)
 
     def vouch(self, request: RegPages, payload: Buffer) -> _Answer | None:
         """None: rows have to be read that are not durable yet, or not read quickly (`pages`)."""
-        asks = self._readable(request)
-        if not any(asks):
-            wholes = self._wholes(request)
-            return self._paged(request, [NO_PAGE] * len(asks), wholes, wholes)
+        begun = self._begin(request)
+        if not any(begun.unread):
+            return self._paged(begun, [NO_PAGE] * len(request.asks), begun.wholes)
         span = _span_of(request)
         if not self._paging.is_quick or self._is_crowded or self._is_moving(span):
             return None
-        wholes = self._wholes(request)
-        return self._paged(request, self._paging.timed(list_pages, self._durable(span), request, asks), wholes, wholes)
+        read = self._paging.timed(list_pages, self._durable(span), request, begun.unread)
+        return self._paged(begun, read, begun.wholes)
 
     async def pages(self, request: RegPages, payload: Buffer) -> _Answer:
         durable = await self._settled(_span_of(request))
-        asks, before = self._readable(request), self._wholes(request)
-        pages = await self._paging.run(list_pages, durable, request, asks)
-        return self._paged(request, pages, before, self._wholes(request))
+        begun = self._begin(request)
+        read = await self._paging.run(list_pages, durable, request, begun.unread)
+        return self._paged(begun, read, self._wholes(request))
 
     async def scan(self, request: RegScan, payload: Buffer) -> tuple[Reply, Buffer]:
         durable: Scans = self._kv
@@ -96,15 +109,32 @@ class RegisterLists:
     def _admits(self, ask: PageAsk) -> bool:
         return ask.tag >= self._store.fence_of(ask.partition)
 
-    def _readable(self, request: RegPages) -> list[PageAsk | None]:
-        return [ask if self._admits(ask) and ask.read else None for ask in request.asks]
+    def _begin(self, request: RegPages) -> _Begun:
+        asks, mark = [ask if self._admits(ask) else None for ask in request.asks], self._store.changed.mark
+        kept: Sequence[Page | None] = [None] * len(asks)
+        if request.delimiter:
+            kept = self._kept.find([Question.of(request, ask) if ask else None for ask in asks], mark)
+        unread = [ask if ask and ask.read and page is None else None for ask, page in zip(asks, kept, strict=True)]
+        queued = sorted(self._store.queued) if request.delimiter and any(unread) else ()
+        return _Begun(request, kept, unread, self._wholes(request), mark, queued)
 
-    def _paged(self, request: RegPages, pages: list[Page], before: _Wholes, after: _Wholes) -> _Answer:
-        for i, (ask, then, now) in enumerate(zip(request.asks, before, after, strict=True)):
+    def _paged(self, begun: _Begun, read: Sequence[Page], after: _Wholes) -> _Answer:
+        """The digest of a page that was kept is told unasked: where partitions differ it saves a round."""
+        request, size = begun.request, 0
+        pages: list[Page] = []
+        for ask, kept, new, then, now in zip(request.asks, begun.kept, read, begun.wholes, after, strict=True):
+            if request.delimiter and new.digest:
+                self._kept.keep(Question.of(request, ask), new, begun.mark, begun.queued)
+            page, whole = kept or new, then.digest if then is not None and then == now else b""
             if not ask.read:
-                pages[i] = Page(b"", whole=now.digest if now and self._admits(ask) else b"")
-            elif pages[i].digest and then is not None and then == now:
-                pages[i] = replace(pages[i], whole=then.digest)
+                pages.append(Page(page.digest, whole=whole if self._admits(ask) else b""))
+            elif not page.digest or size > SCAN_BYTES_MAX:
+                pages.append(NO_PAGE)
+            elif ask.tell:
+                pages.append(replace(page, whole=whole))
+                size += size_of(page) if request.delimiter else 0  # else `list_pages` has seen all
+            else:
+                pages.append(Page(page.digest, whole=whole))
         return RegPaged(pages, 0 if any([ask.read for ask in request.asks]) else self._store.changed.mark), b""
 
     def _wholes(self, request: RegPages) -> _Wholes:

@@ -7,6 +7,7 @@ only promised appear to those who ask for promises, and nowhere else: nobody acc
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from objstore.model import limits
 from objstore.model.errors import InvalidRequest
@@ -21,6 +22,8 @@ from objstore.register.scan import FLAT, Rollup, digest_of
 from objstore.wire.messages import (
     Page,
     PageAsk,
+    RegBlank,
+    RegBlanks,
     RegLook,
     RegLooked,
     RegPages,
@@ -39,6 +42,26 @@ LATER_MAX = 512  # changes told unasked: they are read on the event loop. Who la
 NO_PAGE = Page(b"")
 _GROWTH = 3  # rows read next, for each that was of use
 _AHEAD = 8  # read that many more rows than asked for, since some do not count
+
+
+class Question(NamedTuple):
+    """All that a page depends on, beside the rows."""
+
+    kind: bytes  # what its places begin with: partition, bucket and space
+    start: bytes
+    end: bytes  # b"": none
+    limit: int
+    rollup: Rollup
+
+    @classmethod
+    def of(cls, request: RegPages, ask: PageAsk) -> Question:
+        kind = rows.place_of(ask.partition, request.bucket + bytes((request.space,)))
+        return cls(kind, ask.start, request.end, ask.limit or request.limit, Rollup(request.delimiter, request.depth))
+
+    @property
+    def span(self) -> tuple[bytes, bytes | None]:
+        """Of places."""
+        return self.kind + self.start, self.kind + self.end if self.end else successor(self.kind)
 
 
 def scan_page(kv: Scans, values: KV, request: RegScan) -> RegScanned:
@@ -116,34 +139,38 @@ def look_at(request: RegLook, totals: Totals, find: Callable[[bytes], Held], cha
 
 def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> list[Page]:
     """One page per ask; none for those that are None, and for those behind which the reply would be too long. What
-    is held as a whole is the caller's to say."""
+    is held as a whole is the caller's to say. With a delimiter all have their names, so that they can be kept."""
     pages: list[Page] = []
     size = 0
     for ask in asks:
         if ask is None or size > limits.SCAN_BYTES_MAX:
             pages.append(NO_PAGE)
             continue
-        kind = rows.place_of(ask.partition, request.bucket + bytes((request.space,)))
-        end = kind + request.end if request.end else successor(kind)
-        read = rows.written if ask.tell else rows.vouched
-        limit = ask.limit or request.limit
+        kind, _, _, limit, _ = question = Question.of(request, ask)
         if request.delimiter:
-            rollup = Rollup(request.delimiter, len(kind) + request.depth)
-            found = _rolled_up(kv, kind + ask.start, end, limit + 1, rollup)
+            found = _rolled_up(kv, *question.span, limit + 1, Rollup(request.delimiter, len(kind) + request.depth))
         else:
-            found = read(kv, kind + ask.start, end, limit=limit + 1)
+            found = (rows.written if ask.tell else rows.vouched)(kv, *question.span, limit=limit + 1)
         more = len(found.places) > limit
         for column in found:
             del column[limit:]
         digest = digest_of(found.places, found.ballots, more)
-        if not ask.tell:
+        if not ask.tell and not request.delimiter:
             pages.append(Page(digest))
             continue
         skipped = len(kind)
         names = [place[skipped:] for place in found.places]
         pages.append(Page(digest, names, found.listings, more))
-        size += sum(map(len, names)) + sum(map(len, found.listings))
+        size += size_of(pages[-1])
     return pages
+
+
+def size_of(page: Page) -> int:
+    return sum(map(len, page.names)) + sum(map(len, page.listings))
+
+
+def is_witness(listing: bytes) -> bool:
+    return bool(listing) and not decode(listing, ListEntry).hidden
 
 
 def _rolled_up(kv: Scans, start: bytes, end: bytes | None, limit: int, rollup: Rollup) -> rows.Written:
@@ -161,14 +188,20 @@ def _rolled_up(kv: Scans, start: bytes, end: bytes | None, limit: int, rollup: R
             page.ballots.append(ballot)
             page.listings.append(listing)
             common = rollup.prefix_of(place)
-            is_witness = common and listing and not decode(listing, ListEntry).hidden
-            start = (is_witness and successor(common)) or place + b"\x00"
+            start = (common and is_witness(listing) and successor(common)) or place + b"\x00"
         if len(found.places) < count or (end is not None and start >= end):
             break
         if max(map(len, found.places)) > rows.CUT:
             rollup = FLAT
         count = limit if rollup is FLAT else _GROWTH * (len(page.places) - before)
     return page
+
+
+def blank_ones(kv: KV, request: RegBlanks) -> RegBlank:
+    """Fences first, as in `pull_page`. Floors last: a row that is forgotten meanwhile leaves one."""
+    fenced = {partition for partition, tag in rows.fences(kv) if tag >= request.tag}
+    blank = fenced.difference(rows.used_partitions(kv), (partition for partition, _ in rows.floors(kv)))
+    return RegBlank([partition for partition in request.partitions if partition in blank])
 
 
 def pull_page(kv: KV, request: RegPull) -> tuple[RegPulled, bytes]:

@@ -305,6 +305,15 @@ def floors(kv: KV) -> Iterator[tuple[int, bytes]]:
         yield _PARTITION.unpack(key)[0], value
 
 
+def used_partitions(kv: Scans) -> Iterator[int]:
+    """Those that have any row, by one search each."""
+    start: bytes | None = b""
+    while start is not None and (found := kv.scan(REG, start, limit=1)):
+        partition = found[0][0][: _PARTITION.size]
+        yield int.from_bytes(partition)
+        start = successor(partition)
+
+
 def all_rows(kv: Scans) -> Iterator[Row]:
     """In the order of the store, which is not exactly that of the places."""
     for key, raw in rows_of(kv, REG):

@@ -33,7 +33,7 @@ from objstore.node.journal_format import encode_drop, encode_fence, encode_forge
 from objstore.node.names import Names
 from objstore.node.recent import Recent
 from objstore.node.register_changes import Step, Totals, stored
-from objstore.node.register_pages import look_at, pull_page
+from objstore.node.register_pages import blank_ones, look_at, pull_page
 from objstore.node.register_requests import accepts_in, check_value, checked_ballot, values_in
 from objstore.node.register_rows import NOTHING, Held
 from objstore.node.space import Space
@@ -46,6 +46,7 @@ from objstore.wire.messages import (
     RegAccept,
     RegAccepted,
     RegAccepts,
+    RegBlanks,
     RegChanged,
     RegChanges,
     RegDigested,
@@ -250,6 +251,10 @@ class RegisterStore:
         await self._commits.flush()
         return await asyncio.get_running_loop().run_in_executor(None, pull_page, self._kv, request)
 
+    async def blanks(self, request: RegBlanks, payload: Buffer) -> _Answer:
+        await self._commits.flush()
+        return await asyncio.get_running_loop().run_in_executor(None, blank_ones, self._kv, request), b""
+
     async def digests(self, request: RegDigests, payload: Buffer) -> _Answer:
         for partition in request.partitions:
             self._fence(partition)
@@ -261,6 +266,13 @@ class RegisterStore:
             self._fence(partition)
         changed = islice(reversed(self._places), len(self.changed.since(request.since) or ()))
         return look_at(request, self.totals, partial(self._durable, with_data=False), changed), b""
+
+    def places_since(self, mark: int) -> list[bytes] | None:
+        """See `kept_pages.Since`."""
+        keys = self.changed.since(mark)
+        if keys is None or len(keys) > len(self._places):
+            return None
+        return sorted(islice(reversed(self._places), len(keys)))
 
     # --- forgetting (INV-11) -------------------------------------------------------------------------------
 

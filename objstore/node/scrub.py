@@ -1,10 +1,10 @@
 """The scrub: all that the node stores is read back by and by, so that rot is found while the other shards are there.
 
 Round after round over the sources (`objstore.node.scrub_sources`): index rows, journal records, fragments. Slowly, and
-behind everything else: at a bounded rate; and while the node has something to commit or answers clients, at a fraction
-of it and of the time, unless the round is late. A round is over in less than `CYCLE_S`, whatever rate was set: the rate
-rises with what there is to read. Between two rounds is a rest, the longer the longer a round takes. How far it got is
-written down now and then (`objstore.node.scrub_place`), so that a node that restarts often goes on where it was.
+behind everything else: at a bounded rate; and while the node has something to commit or answers clients or repair, at a
+fraction of it and of the time, unless the round is late. A round is over in less than `CYCLE_S`, whatever rate was set:
+the rate rises with what there is to read. Between two rounds is a rest, the longer the longer a round takes. How far it
+got is written down now and then (`objstore.node.scrub_place`), so that a node that restarts often goes on from there.
 
 Wall clocks tell only when the next round begins, when a pause ends, and what people are shown.
 """
@@ -58,7 +58,7 @@ class Source(Protocol):
 
 class Scrub:
     """`run` until cancelled. `rate`: bytes per second, as configured. `is_busy`: others have work for the disk.
-    `calls`: how many of clients came so far; reads need the processor, which the scrub would take half of."""
+    `calls`: of clients and of repair, so far; reads need the processor, which the scrub would take half of."""
 
     def __init__(
         self,

@@ -162,7 +162,9 @@ def _scrub(parts: Parts, places: Places, clock: Clock, rate: int) -> Scrub:
         JournalRecords(parts.records, parts.compactor),
         Fragments(parts.fragments, parts.volumes),
     ]
-    return Scrub(sources, places, clock, rate, lambda: parts.is_busy, lambda: parts.demand.calls)
+    return Scrub(
+        sources, places, clock, rate, lambda: parts.is_busy, lambda: parts.demand.calls + parts.demand.backfill
+    )
 
 
 class NodeReport(NamedTuple):
@@ -221,6 +223,7 @@ class NodeService:
             msg.RegScan: parts.lists.scan,
             msg.RegPages: parts.lists.pages,
             msg.RegFence: registers.fence,
+            msg.RegBlanks: registers.blanks,
             msg.RegPull: registers.pull,
             msg.RegInstall: registers.install,
             msg.RegDigests: registers.digests,
@@ -263,6 +266,7 @@ class NodeService:
             msg.RegPages: parts.lists.vouch,
             msg.RegChanges: registers.tell_changes,
             msg.RegLook: registers.look,
+            msg.FragHead: parts.reads.begin_head,
             msg.FragRead: parts.reads.begin,
             msg.FragPut: self._take_small,
             msg.FragChanges: parts.fragments.changes.tell,
@@ -319,7 +323,9 @@ class NodeService:
 
     def _count(self, request: Request) -> None:
         kind = type(request)
-        if not getattr(request, "backfill", False):
+        if getattr(request, "backfill", False) or kind is msg.RegInstall:
+            self._demand.backfill += kind is not msg.RegChanges  # that is the survey
+        else:
             self._demand.calls += kind in CLIENT_CALLS
             if kind in READS or kind is msg.RegPages:  # not RegChanges: writes ask for those of their bucket
                 self._commits.pace.note_reader()

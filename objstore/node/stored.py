@@ -1,6 +1,6 @@
 """Checking an envelope where it lies: read in whole cells, compared with its checksums and with its name.
 
-Blocking; run in an executor. It reads from the medium, so that reading everything once leaves in the page cache what
+Blocking. It reads from the medium, so that reading everything once leaves in the page cache what
 clients read, and nothing else. What is in that cache it reads there, as clients get it, unless `fresh` is asked for.
 """
 

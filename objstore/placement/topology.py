@@ -44,7 +44,8 @@ class MetaView(NamedTuple):
 class Topology:
     """All questions of place, answered from one ClusterMap. Data uses the newest view."""
 
-    def __init__(self, cluster_map: ClusterMap) -> None:
+    def __init__(self, cluster_map: ClusterMap, before: Topology | None = None) -> None:
+        """`before`: what it has computed is taken over where it is the same; one change of layout takes many maps."""
         self.map = cluster_map
         self.code = cluster_map.code
         self.epoch = cluster_map.newest.epoch
@@ -52,9 +53,19 @@ class Topology:
         self._nodes = {node.id: node for node in cluster_map.nodes}
         self._shift = 64 - cluster_map.partition_bits
         views = [view for view in (cluster_map.current, cluster_map.next) if view is not None]
-        self._data = {view.epoch: _Placement(b"data", view, view.layout.data, self._nodes) for view in views}
-        self._meta = {view.epoch: _Placement(b"meta", view, view.layout.meta, self._nodes) for view in views}
+        self._data: dict[int, _Placement] = {
+            view.epoch: _Placement(b"data", view, view.layout.data, self._nodes) for view in views
+        }
+        self._meta: dict[int, _Placement] = {
+            view.epoch: _Placement(b"meta", view, view.layout.meta, self._nodes) for view in views
+        }
         self._meta_views: dict[int, MetaView] = {}
+        if before is not None and before.map.nodes == cluster_map.nodes:
+            for epoch in [view.epoch for view in views if view in (before.map.current, before.map.next)]:
+                self._data[epoch], self._meta[epoch] = before._data[epoch], before._meta[epoch]
+
+    def places_data_as(self, other: Topology) -> bool:
+        return (self.map.newest, self.map.nodes) == (other.map.newest, other.map.nodes)
 
     def node(self, node_id: NodeId) -> Node:
         """A member; KeyError for others."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
@@ -39,9 +39,10 @@ RESTING_TICK_S = 0.5  # while nothing is to be done
 RETRY_S = 1.0  # after the first failure, doubled per failure
 RETRY_MAX_S = 60.0
 FAILED_AFTER = 8  # attempts, after which an item counts as failed (and is still retried)
+REFILL_AT = 0.25  # of the small jobs are left when more begin: together, so that nodes wake and sync once for many
 SET_ASIDE_MAX = 32  # segments passed over because their node has enough to do
 PLANNED_AT_ONCE = 50  # between two turns of the event loop
-TRIMS_PER_ROUND = 256
+TRIMS_PER_ROUND = 1024
 TRIMS_S = 5.0  # after so long a round begins no more: the survey waits for it, and their node may hang
 HOLDS_UP_MOVES = 3  # attempts: who failed more often no longer keeps a rebalance waiting
 
@@ -94,6 +95,7 @@ class _Running:
     work: Work
     scale: float  # bytes read and written per byte written
     margin: int  # losses that the segment survives now
+    weight: float  # see Pace.weight_of_job
 
 
 class Dispatcher:
@@ -127,7 +129,9 @@ class Dispatcher:
         self._rescuers: dict[bytes, frozenset[NodeId]] = {}  # by hopeless segment
         self._running: dict[bytes, _Running] = {}
         self._trims: dict[bytes, None] = {}
-        self._writes: Counter[NodeId] = Counter()  # jobs that write to a node
+        self._load = 0.0  # the weight of all jobs,
+        self._writes: defaultdict[NodeId, float] = defaultdict(float)  # ... and of those that write to a node
+        self._to_end = 0.0  # small jobs, before more begin
         self._wake = asyncio.Event()
 
     # --- what is told and asked ---
@@ -234,8 +238,7 @@ class Dispatcher:
         """Whether a rebalance may go on: nothing on the agenda comes before it, this is asked when it is next."""
         if self.rebalance_paused or self._waiting:
             return False
-        moving = sum(one.kind == "rebalance" for one in self._running.values())
-        if moving < len(self._running) or moving >= max(1, self._settings.jobs // 2):
+        if (self._running and not self.only_moves) or self._load >= max(1, self._settings.jobs // 2):
             return False
         return not any(
             failure.attempts < HOLDS_UP_MOVES and self._harm(segment) is Harm.DAMAGED
@@ -250,7 +253,7 @@ class Dispatcher:
         aside: list[bytes] = []
         planned = 0
         self._silence = self._ask_silence()
-        while len(self._running) < self._settings.jobs and len(aside) < SET_ASIDE_MAX:
+        while self._load < self._settings.jobs and len(aside) < SET_ASIDE_MAX:
             segment = self._inventory.agenda.pop()
             if segment is None:
                 break
@@ -277,10 +280,11 @@ class Dispatcher:
                 continue
             self._first.pop(segment, None)
             running = self._running[segment] = self._begin(segment, job)
-            self._writes.update(_targets(job))
+            self._weigh(job, running.weight)
             group.create_task(self._run(segment, running))
         for segment in aside:
             self._push(segment)
+        self._to_end = (1 - REFILL_AT) * sum([one.weight < 1 for one in self._running.values()])
 
     def _plan(self, segment: bytes) -> tuple[SegmentPlan, Job] | None:
         view = self._inventory.view(segment, *self._silence)
@@ -328,7 +332,12 @@ class Dispatcher:
         kind: Kind = "rebalance" if flaw.harm is Harm.MISPLACED else "repair"
         scale = (job.blob.k + len(job.rebuild)) / len(job.rebuild) if job.rebuild else 2.0
         work = self._pace.work(lambda written: self._books.moved(kind, written * scale, written))
-        return _Running(job, kind, work, scale, flaw.readable - job.blob.k)
+        return _Running(job, kind, work, scale, flaw.readable - job.blob.k, self._pace.weight_of_job(flaw.to_write))
+
+    def _weigh(self, job: Job, weight: float) -> None:
+        self._load += weight
+        for node in _targets(job):
+            self._writes[node] += weight
 
     async def _run(self, segment: bytes, running: _Running) -> None:
         job, work = running.job, running.work
@@ -344,10 +353,12 @@ class Dispatcher:
             self.failures.pop(segment, None)
         finally:
             self._running.pop(segment, None)
-            self._writes.subtract(_targets(job))
+            self._weigh(job, -running.weight)
         self._inventory.judge(PLANNED_AT_ONCE)
         self._push(segment)  # there may be more to do
-        self._wake.set()
+        self._to_end -= 1
+        if running.weight == 1 or self._to_end <= 0:
+            self._wake.set()
 
     def _fail(self, segment: bytes, error: str, kind: Kind) -> None:
         known = self.failures.get(segment)

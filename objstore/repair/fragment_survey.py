@@ -51,7 +51,7 @@ class FragmentSurvey:
         due: list[tuple[NodeId, int]] = []
         behind = [node for node in stats if not (told.get(node) and node in self._level)]
         for node in behind:
-            if not (node in self._looks or node in told or stats[node].fragments or self._holdings.notes(node)):
+            if not (node in self._looks or node in told or stats[node].fragments or self._holdings.has_notes(node)):
                 self._begin_empty(node, stats[node], partitions)
                 continue
             found = self._due_on(node, _signatures(stats[node], partitions), told.get(node), needed, now)
@@ -114,7 +114,7 @@ class FragmentSurvey:
 
         async def one(node: NodeId) -> None:
             mark, follows = self._marks.get(node, (0, False))
-            noted = self._holdings.notes(node)
+            self._holdings.ask(node)
             try:
                 reply, _ = await ask(self._calls, node, FragChanges(mark), FragChanged, timeout_s=limits.RPC_TIMEOUT_S)
             except ObjstoreError as error:
@@ -122,8 +122,7 @@ class FragmentSurvey:
                 return
             if reply.changes is None:
                 self._marks[node] = reply.mark, False
-            elif noted == self._holdings.notes(node):  # else they may be older than that: they come again
-                self._holdings.change(node, reply.changes)
+            elif self._holdings.change(node, reply.changes):  # else they come again
                 self._marks[node] = reply.mark, True
                 told[node] = follows
 

@@ -26,7 +26,7 @@ class Holdings:
         self._lists: dict[tuple[NodeId, int], bytes] = {}
         self._counts: dict[NodeId, int] = {}
         self._notes: dict[tuple[NodeId, int], int] = {}
-        self._notes_on: dict[NodeId, int] = {}
+        self._noted: dict[NodeId, dict[bytes, bool]] = {}  # since it was last asked: whether a fragment is there
 
     def set_list(self, node: NodeId, partition: int, fragments: bytes) -> None:
         """All that the node holds of a partition."""
@@ -44,24 +44,34 @@ class Holdings:
             if fragment not in after:
                 self._went(node, fragment)
 
-    def change(self, node: NodeId, changes: bytes) -> None:
-        """All that came and went there lately, as `FragChanged` tells it."""
-        for partition, fragment, is_here in FRAGMENT_CHANGE.iter_unpack(changes):
+    def ask(self, node: NodeId) -> None:
+        """It is now asked what came and went."""
+        self._noted.get(node, {}).clear()
+
+    def change(self, node: NodeId, changes: bytes) -> bool:
+        """Its answer, as `FragChanged` has it. False: none of it is taken, as some of it contradicts what repair has
+        noted meanwhile, and nobody knows which is older."""
+        told, noted = list(FRAGMENT_CHANGE.iter_unpack(changes)), self._noted.get(node, {})
+        if noted and any(noted.get(fragment, is_here) != is_here for _, fragment, is_here in told):
+            return False
+        for partition, fragment, is_here in told:
             self._note_read(node, partition)
             self._turn(node, partition, fragment, is_here)
+        return True
 
     def note_stored(self, node: NodeId, partition: int, fragment: bytes) -> None:
         """Repair stored and verified a fragment: known before the node says so."""
-        self._note(node, partition)
-        self._turn(node, partition, fragment, True)
+        self._note(node, partition, fragment, True)
 
     def note_deleted(self, node: NodeId, partition: int, fragment: bytes) -> None:
-        self._note(node, partition)
-        self._turn(node, partition, fragment, False)
+        self._note(node, partition, fragment, False)
 
-    def notes(self, node: NodeId, partition: int | None = None) -> int:
+    def notes(self, node: NodeId, partition: int) -> int:
         """Rises with every note: what the node told meanwhile may be older."""
-        return self._notes_on.get(node, 0) if partition is None else self._notes.get((node, partition), 0)
+        return self._notes.get((node, partition), 0)
+
+    def has_notes(self, node: NodeId) -> bool:
+        return node in self._noted
 
     def count(self, node: NodeId) -> int:
         return self._counts.get(node, 0)
@@ -79,9 +89,10 @@ class Holdings:
         self.reads += 1
         self._read_at[node, partition] = self.reads
 
-    def _note(self, node: NodeId, partition: int) -> None:
+    def _note(self, node: NodeId, partition: int, fragment: bytes, is_here: bool) -> None:
         self._notes[node, partition] = self.notes(node, partition) + 1
-        self._notes_on[node] = self.notes(node) + 1
+        self._noted.setdefault(node, {})[fragment] = is_here
+        self._turn(node, partition, fragment, is_here)
 
     def _turn(self, node: NodeId, partition: int, fragment: bytes, is_here: bool) -> None:
         held = self._lists.get((node, partition), b"")

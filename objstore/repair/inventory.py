@@ -82,10 +82,9 @@ class Inventory:
     def set_cluster(self, topology: Topology, live: Collection[NodeId]) -> None:
         """The layout, and the members that answer. Marks everything when either has changed."""
         alive = dict.fromkeys(node for node in topology.node_ids if node in live)
-        same_map = self._topology is not None and self._topology.map is topology.map
-        if same_map and alive.keys() == self._live.keys():
+        before, self._topology = self._topology, topology
+        if before is not None and topology.places_data_as(before) and alive.keys() == self._live.keys():
             return
-        self._topology = topology
         self.node_names.update((node.id, node.name) for node in topology.map.nodes)
         self._live = alive
         self._homes.clear()

@@ -17,16 +17,17 @@ from objstore.model.ids import NodeId
 from objstore.model.limits import MIB
 from objstore.model.survey import Budget
 from objstore.ports import Buffer, Clock
-from objstore.repair.throttle import Throttle
+from objstore.repair.throttle import FLOOR, WEIGHT_MIN, Throttle
 from objstore.wire.messages import FragHead, FragPut, FragRead, FragWrite, NodeStats, NodeStatsReply, Reply, Request
 
 BURST_S = 0.25  # over which the budget is averaged
 UNLIMITED = 1e9
 OPERATION_S = 5  # of the budget, at most, are read by one operation
 PAUSE_MAX_S = 60.0  # within a job, as a node drops a stream that is silent for long; the next ones wait for the rest
+STUCK_S = 0.5  # an operation that takes longer may wait for a node that hangs: small ones pass it
 SMALL_WINDOW_BYTES = MIB
-WHOLE_BYTES = SMALL_WINDOW_BYTES // 4  # written: an operation that counts as one among clients; smaller ones as less,
-WEIGHT_MIN = 0.125  # ... down to this: many small ones keep nobody waiting for longer than one large one does
+WHOLE_BYTES = SMALL_WINDOW_BYTES // 4  # written: an operation that counts as one among clients; smaller ones as less
+ALONE_WHOLE_BYTES = MIB  # the same without clients
 TIMED = (FragHead, FragPut, FragRead, FragWrite, NodeStats)
 """Calls whose time depends on their size and on what else is going on, and on nothing else."""
 
@@ -39,6 +40,7 @@ class Pace:
         self._throttle = Throttle()
         self._paid_until = 0.0
         self._in_flight = 0.0  # weight of the operations
+        self.began: dict[Work, float] = {}  # ... and since when each goes on, the oldest first
         self._most_in_flight = 0.0  # since the last step
         self._waiting: deque[tuple[float, asyncio.Future[None]]] = deque()
 
@@ -72,14 +74,21 @@ class Pace:
 
     @property
     def window(self) -> float:
-        return UNLIMITED if self.budget == "unlimited" else self._throttle.window
+        if self.budget == "unlimited":
+            return UNLIMITED
+        is_stuck = next(iter(self.began.values()), inf) < self._clock.monotonic() - STUCK_S
+        return max(self._throttle.window, FLOOR if is_stuck else 0)
 
     @property
     def window_bytes(self) -> int:
         """What an operation may read: a client that comes while it goes on waits for most of it."""
-        shared = self.budget != "unlimited" and self._throttle.among_clients
-        most = SMALL_WINDOW_BYTES if shared else WINDOW_BYTES
+        most = SMALL_WINDOW_BYTES if self._gives_way else WINDOW_BYTES
         return min(most, self.budget * OPERATION_S) if isinstance(self.budget, int) else most
+
+    def weight_of_job(self, size: int) -> float:
+        """As what part of a job one counts that writes so many bytes. Where repair is held back, more jobs would only
+        wait, and keep a pause or what is more urgent waiting."""
+        return 1.0 if self._gives_way or isinstance(self.budget, int) else self._weight(size)
 
     @property
     def why_slow(self) -> str:
@@ -127,9 +136,13 @@ class Pace:
         self._let_in()
 
     def _weight(self, size: int) -> float:
-        if self.budget == "unlimited" or not self._throttle.among_clients:
-            return 1.0
-        return min(1.0, max(WEIGHT_MIN, size / WHOLE_BYTES))
+        """A multiple of WEIGHT_MIN, so that sums are exact."""
+        whole = WHOLE_BYTES if self._gives_way else ALONE_WHOLE_BYTES
+        return min(1.0, WEIGHT_MIN * max(1, round(size / whole / WEIGHT_MIN)))
+
+    @property
+    def _gives_way(self) -> bool:
+        return self.budget != "unlimited" and self._throttle.among_clients
 
     def _has_room(self, weight: float) -> bool:
         return self._in_flight + weight <= self.window or not self._in_flight
@@ -161,12 +174,11 @@ class Work:
         if size:
             await self._pace.pay(size, PAUSE_MAX_S)
         weight = await self._pace.enter(size)
-        began = self._clock.monotonic()
+        self._pace.began[self] = self._clock.monotonic()
         try:
             yield
         finally:
-            seconds = self._clock.monotonic() - began
-            self.held_s += seconds
+            self.held_s += self._clock.monotonic() - self._pace.began.pop(self)
             self._pace.leave(weight)
         if size:
             self.written += size

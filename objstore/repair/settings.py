@@ -25,7 +25,7 @@ class RepairSettings:
     interval_s: float = 0.5  # between two looks at the cluster
     election_ttl_s: float = 5.0
     budget: Budget = "auto"  # unless an operator orders another
-    jobs: int = 8  # segments in work at a time
+    jobs: int = 8  # segments in work at a time; small ones count as less than one
     jobs_per_node: int = 3  # ... that write to one node
     # deletion
     garbage_delay_s: float = 60.0  # from the moment a blob is retired to the deletion of its fragments

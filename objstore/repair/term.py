@@ -125,8 +125,9 @@ class Term:
         ledger = Ledger()
         ledger.take_over(last)
         self._account = account = Account(clock, ledger, inventory, self._pace, self._orders)
+        rebuilder = Rebuilder(timed, office.peers.buffer_for)
         self._dispatcher = Dispatcher(
-            Rebuilder(timed), inventory, clock, office.random, settings, self._pace, account, self._silence
+            rebuilder, inventory, clock, office.random, settings, self._pace, account, self._silence
         )
         self._antientropy = AntiEntropy(office.peers, office.registers.settle)
         self._tombstones = Tombstones(office.peers, clock, inventory, settings.tombstone_age_s)
@@ -189,7 +190,7 @@ class Term:
         entry = await self._coordinator.get(MAP_KEY)
         if not self._may_act():
             return False
-        shown = decode_map(entry.value) if entry is not None else None
+        shown = self._decoded(entry.value) if entry is not None else None
         peers = self._office.peers
         if entry is None or shown is None or shown.progress < self._map.progress:
             await put_back(self._coordinator, self._directory, peers, entry)
@@ -242,6 +243,10 @@ class Term:
         if seen is not None and plan is None and all(one.status is Status.UP for one in self._health.values()):
             self._rest = _Rest(seen, leases, self._clock.monotonic() + FRESH_S)
         return False
+
+    def _decoded(self, raw: bytes) -> ClusterMap:
+        known = self._directory.topology
+        return known.map if known is not None and raw == self._directory.raw_map else decode_map(raw)
 
     async def _took(self, before: Versioned, step: Step) -> bool:
         if step.held_up != self._held_up and step.held_up:

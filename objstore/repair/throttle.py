@@ -7,7 +7,9 @@ queues up to the target, so the machines are busy; when clients fill them, repai
 fewer losses the data survive, the more delay is put up with and the higher is the floor.
 
 Whether somebody would notice is no guess: nodes count the calls that clients wait for. While there are some, queues
-that repair makes itself are not welcome either, and the target is a small part of what it is otherwise.
+that repair makes itself are not welcome either, and the target is a small part of what it is otherwise. The floor then
+sinks, unless nothing more may be lost, to about as many calls as clients have under way (Little's law: their rate times
+what a call of repair takes), and one operation at least: a single client does not wait behind eight small ones.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ TARGET_S = 0.03  # delay in queues that repair may cause
 STEP_S = 0.5  # between two changes of the window
 SAMPLES_MIN = 4
 SAMPLES_AGE_S = 2.0
-GROWTH = 1.5  # of the window per step, when there is no delay at all; without clients it doubles
+GROWTH = 1.5  # without any delay the window doubles per step: among clients by so much at most, else at least
 SHRINK = 0.5  # the most that is kept away of the window per step
 BASE_SPAN_S = 60.0  # the least time of a call is remembered for BASE_SPANS of these
 BASE_SPANS = 10
@@ -31,7 +33,8 @@ OPEN_FLOOR = 4.0
 OPEN_TARGET = 8.0  # times TARGET_S, when nothing more may be lost
 HELD_BACK_BELOW = 2.0
 CLIENTS_TARGET = 0.02  # times the target, while clients are under way
-CLIENTS_START = 1.0
+WEIGHT_MIN = 0.125  # of an operation, however small it is
+CALLS_IN_FLOOR = 4 / WEIGHT_MIN  # each has some four under way
 CLIENTS_CALLS_MIN = 2  # of a node, between two of its reports
 CLIENTS_AGE_S = 5.0  # for so long after their last call clients count as under way
 
@@ -61,7 +64,7 @@ class Throttle:
         self._delay_s = 0.0
         self._typical = (0.0, 0.0)  # seconds, and of that at rest
         self._calls: dict[Hashable, int] = {}  # of clients, by node
-        self._clients_at = float("-inf")
+        self._heard: deque[tuple[float, int]] = deque()  # (when, more calls of clients)
         self.among_clients = False  # as of the last step
 
     def observe(self, now: float, kind: Hashable, seconds: float) -> None:
@@ -71,8 +74,8 @@ class Throttle:
 
     def hear(self, now: float, node: Hashable, calls: int) -> None:
         """So many calls of clients this node has had since it was started."""
-        if calls - self._calls.get(node, calls) >= CLIENTS_CALLS_MIN:
-            self._clients_at = now
+        if (more := calls - self._calls.get(node, calls)) >= CLIENTS_CALLS_MIN:
+            self._heard.append((now, more))
         self._calls[node] = calls
 
     def step(self, now: float, *, margin: int | None, in_use: float) -> None:
@@ -82,7 +85,12 @@ class Throttle:
             return
         self._stepped_at = now
         floor, target_s = _limits(margin)
-        self.among_clients = now - self._clients_at < CLIENTS_AGE_S
+        while self._heard and self._heard[0][0] <= now - CLIENTS_AGE_S:
+            self._heard.popleft()
+        self.among_clients = bool(self._heard)
+        if self.among_clients and floor == FLOOR:
+            under_way = sum(calls for _, calls in self._heard) / CLIENTS_AGE_S * self._typical[0]
+            floor = min(FLOOR, max(WEIGHT_MIN, under_way / CALLS_IN_FLOOR))
         while self._samples and self._samples[0][0] < now - SAMPLES_AGE_S:
             self._samples.popleft()
         if len(self._samples) >= SAMPLES_MIN:
@@ -95,9 +103,9 @@ class Throttle:
             if off > 1:
                 self.window *= max(1 - SHRINK, 1 / off)
             elif in_use + 1 >= self.window:
-                self.window += (GROWTH if self.among_clients else max(GROWTH, self.window)) * (1 - off)
+                self.window += (min if self.among_clients else max)(GROWTH, self.window) * (1 - off)
         if not in_use:  # what it was says nothing of the clients of today, or that there are none
-            self.window = min(self.window, CLIENTS_START) if self.among_clients else max(self.window, WINDOW_START)
+            self.window = floor if self.among_clients else max(self.window, WINDOW_START)
         self.window = min(WINDOW_MAX, max(floor, self.window))
 
     @property

@@ -41,6 +41,7 @@ from objstore.placement.topology import Topology
 from objstore.register.forgetting import Look
 from objstore.register.quorum import has_majority
 from objstore.repair.controller import room_for_out
+from objstore.repair.fencing import fence, is_blank
 from objstore.repair.ports import Settle
 from objstore.repair.reading import Whole, installing, look_at, pull_whole
 from objstore.wire.messages import (
@@ -49,7 +50,6 @@ from objstore.wire.messages import (
     RegDigested,
     RegDigests,
     RegDrop,
-    RegFence,
     RegForget,
     RegRefused,
     RegReserve,
@@ -60,7 +60,6 @@ log = logging.getLogger(__name__)
 
 WIDTH = 16  # partitions synced at a time
 BATCH = 128  # partitions per change of the map
-FENCE_TIMEOUT_S = 10.0  # up to 2^16 partitions in one commit
 DROP_TIMEOUT_S = 30.0
 
 _ZERO = bytes(16)
@@ -87,6 +86,11 @@ class Transition:
         self._calls = calls
         self._coordinator = coordinator
         self._settle = settle
+        self._last: Topology | None = None
+
+    def _topology_of(self, cluster_map: ClusterMap) -> Topology:
+        self._last = Topology(cluster_map, self._last)
+        return self._last
 
     # --- begin ---
 
@@ -135,7 +139,7 @@ class Transition:
             return Step(start, why)
         if agreed is not None and not await agreed():
             return Step(start)
-        topology = Topology(planned)
+        topology = self._topology_of(planned)
         same = [p for p in range(planned.partitions) if _same_owners(topology, p)]
         return await self._put(start, msgspec.structs.replace(planned, synced=_with_bits(planned, same)))
 
@@ -158,7 +162,7 @@ class Transition:
         """Make every newcomer forget. Returns those that did not confirm. The dead are hardly waited for, as others may
         be back that are needed; but who only failed a call just now is asked, or it would be left out for that."""
         assert planned.next is not None
-        topology = Topology(planned)
+        topology = self._topology_of(planned)
         newcomers: dict[NodeId, list[int]] = {}
         for partition in range(planned.partitions):
             old = topology.meta_owners(partition, planned.current)
@@ -182,18 +186,24 @@ class Transition:
     # --- go on ---
 
     async def advance(self, now: Versioned) -> Step:
-        """Sync up to BATCH partitions and mark them; or finish. Call it again until the map has no `next`."""
+        """Sync up to BATCH partitions and mark them, and all blank ones; or finish. Call it again until the map has no
+        `next`."""
         assert now.map.next is not None
-        topology = Topology(now.map)
+        topology = self._topology_of(now.map)
         left = [p for p in range(now.map.partitions) if not now.map.is_synced(p)]
         if not left:
             return await self._finish(now)
-        fenced = await self._fence(topology, left)
-        ready = [p for p in left if has_majority(topology.meta_owners(p, now.map.current), fenced)]
-        synced: list[int] = []
+        old = {p: topology.meta_owners(p, now.map.current) for p in left}
+        fenced = await fence(self._calls, old, _joint_tag(now.map))
+        ready = [p for p in left if has_majority(old[p], fenced)]
         reasons: dict[str, None] = {}
         if len(ready) < len(left):
             reasons[self._missing_old(topology, left, fenced)] = None
+        up = set(filter(self._calls.is_up, topology.node_ids))
+        blank = {
+            p for p in ready if is_blank(p, old[p], fenced) and has_majority(topology.meta_owners(p, now.map.next), up)
+        }
+        ready, synced = [p for p in ready if p not in blank], sorted(blank)
 
         async def sync(partition: int) -> None:
             try:
@@ -214,26 +224,6 @@ class Transition:
         step = await self._put(now, msgspec.structs.replace(now.map, synced=_with_bits(now.map, synced)))
         return Step(step.now, step.held_up or (why if len(ready) <= BATCH else ""))
 
-    async def _fence(self, topology: Topology, partitions: Sequence[int]) -> dict[NodeId, None]:
-        """Ask all old owners to refuse older tags. Returns those that confirmed."""
-        wanted: dict[NodeId, list[int]] = {}
-        for partition in partitions:
-            for node in topology.meta_owners(partition, topology.map.current):
-                wanted.setdefault(node, []).append(partition)
-        done: dict[NodeId, None] = {}
-
-        async def fence(node: NodeId) -> None:
-            try:
-                request = RegFence(wanted[node], _joint_tag(topology.map))
-                await ask(self._calls, node, request, Ok, timeout_s=FENCE_TIMEOUT_S)
-            except ObjstoreError as error:
-                log.info("transition: node %s is not fenced: %s", node, error)
-            else:
-                done[node] = None
-
-        await in_parallel(WIDTH, [node for node in sorted(wanted) if self._calls.is_up(node)], fence)
-        return done
-
     async def _finish(self, now: Versioned) -> Step:
         assert now.map.next is not None
         view = now.map.next
@@ -245,7 +235,7 @@ class Transition:
     async def forget(self, cluster_map: ClusterMap) -> None:
         """Former owners drop what they still hold. Best effort; only where the map has no `next`."""
         assert cluster_map.next is None
-        topology = Topology(cluster_map)
+        topology = self._topology_of(cluster_map)
         owned: dict[NodeId, set[int]] = {node: set() for node in topology.node_ids}
         for partition in range(cluster_map.partitions):
             for node in topology.meta_owners(partition, cluster_map.current):

@@ -185,8 +185,9 @@ class RegPages(Message, frozen=True):
 
 class Page(msgspec.Struct, frozen=True, array_like=True):
     """`digest`: of the names and ballots of the page, and of `more` (register/scan.py); b"": there is no page, as the
-    tag is stale, the reply would become too long, or it was not to be read. Names and listings only if they were
-    asked for. `whole`: of all registers of the partition; b"": unknown, as the tag is stale or something there is being
+    tag is stale, the reply would become too long, or it was not to be read and is not at hand. Names and listings only
+    if they were asked for.
+    `whole`: of all registers of the partition; b"": unknown, as the tag is stale or something there is being
     written."""
 
     digest: Annotated[bytes, Meta(max_length=16)]
@@ -208,6 +209,18 @@ class RegFence(Message, frozen=True):
 
     partitions: Annotated[list[Partition], Meta(max_length=1 << limits.PARTITION_BITS_MAX)]
     tag: Count
+
+
+class RegBlanks(Message, frozen=True):
+    """Which of these partitions are durably fenced at `tag` or above, and *blank*: nothing accepted, promised or
+    reserved, and no floor? It is what a RegPull of each would show."""
+
+    partitions: Annotated[list[Partition], Meta(max_length=1 << limits.PARTITION_BITS_MAX)]
+    tag: Count
+
+
+class RegBlank(Message, frozen=True):
+    partitions: list[Partition]
 
 
 class RegPull(Message, frozen=True):
@@ -350,6 +363,7 @@ RegisterRequest: TypeAlias = (
     | RegScan
     | RegPages
     | RegFence
+    | RegBlanks
     | RegPull
     | RegInstall
     | RegDigests
@@ -370,6 +384,7 @@ RegisterReply: TypeAlias = (
     | RegChanged
     | RegScanned
     | RegPaged
+    | RegBlank
     | RegPulled
     | RegDigested
     | RegLooked

@@ -195,9 +195,9 @@ CANARIES = (
         WINDOWS,
         (
             Edit(
-                "        _seal_cells(fragment(shard), shape, stripes, window)\n",
-                "        window[:] = bytes(made[min(made)]).ljust(len(window))[: len(window)]\n"
-                "        _seal_cells(fragment(shard), shape, stripes, window)\n",
+                "            _seal_cells(fragment(shard), shape, stripes, place)\n",
+                "            place[:] = bytes(made[min(made)]).ljust(len(place))[: len(place)]\n"
+                "            _seal_cells(fragment(shard), shape, stripes, place)\n",
             ),
         ),
         "ambush rebuilt",

@@ -19,6 +19,22 @@ ENVELOPE = "objstore.codec.envelope"
 
 CANARIES = (
     Canary(
+        "witness behind itself",
+        "objstore.node.kept_pages",
+        (Edit("page.names[last] < name", "page.names[last] <= name"),),
+        "pytest tests/unit/node/test_kept_pages.py",
+        "INV-35: a folder stays in lists after its last key was deleted",
+        limit=1,
+    ),
+    Canary(
+        "kept as of its end",
+        LISTS,
+        (Edit("new, begun.mark, begun.queued", "new, self._store.changed.mark, ()"),),
+        "pytest tests/unit/node/test_kept_pages.py",
+        "INV-35: what was written while a page was read stays out of lists",
+        limit=1,
+    ),
+    Canary(
         "promise before the disk",
         REGISTERS,
         (

@@ -15,6 +15,13 @@ SAFETY = "objstore.placement.safety"
 
 CANARIES = (
     Canary(
+        "blank with one",
+        "objstore.repair.fencing",
+        (Edit("and all(partition in", "and any(partition in"),),
+        "pytest tests/unit/repair/test_transition.py",
+        "a partition is not synced because one old owner has nothing there",
+    ),
+    Canary(
         "changes nobody told",
         "objstore.repair.fragment_survey",
         (Edit("self._marks[node] = reply.mark, False", "self._marks[node] = reply.mark, True"),),

@@ -50,9 +50,9 @@ def test_any_k_windows_give_all_others_as_they_were_written(codec: Codec, length
         shard: window_length(shape, shard, STRIPES) for shard in whole
     }
     for have in combinations(whole, K):
-        made = remake(codec, shape, fragment, STRIPES, {shard: whole[shard] for shard in have}, list(whole))
-        assert not made.bad
-        assert {shard: bytes(window) for shard, window in made.windows.items()} == whole
+        made = {shard: memoryview(bytearray(b"?") * len(window)) for shard, window in whole.items()}
+        assert not remake(codec, shape, fragment, STRIPES, {shard: whole[shard] for shard in have}, made)
+        assert {shard: bytes(window) for shard, window in made.items()} == whole
 
 
 @pytest.mark.parametrize("prefix", [b"", b"header"])
@@ -86,8 +86,9 @@ def test_of_a_window_that_does_not_verify_nothing_is_made_and_it_is_named(codec:
         "of another shard": read[2],
         "of other stripes": read[1][sealed : 2 * sealed] + read[1][:sealed] + read[1][2 * sealed :],
     }[harm]
-    made = remake(codec, shape, fragment, STRIPES, read, [K])
-    assert not made.windows
-    assert list(made.bad) == [1] and isinstance(made.bad[1], Corrupt)
+    place = memoryview(bytearray(len(read[0])))
+    bad = remake(codec, shape, fragment, STRIPES, read, {K: place})
+    assert not any(place)
+    assert list(bad) == [1] and isinstance(bad[1], Corrupt)
     with pytest.raises(Corrupt):
         open_window(fragment(1), shape, STRIPES, read[1])

@@ -26,6 +26,10 @@ from tests.unit.repair.rig import MappedCluster, body, machine_of
 Tamper = Callable[[NodeId, m.Request, bytes], bytes]
 
 
+def dirty(node: NodeId, length: int, offset: int) -> memoryview:
+    return memoryview(bytearray(b"?") * length)
+
+
 class Tampered:
     """Calls whose answers a test may change on the way, and which it can see."""
 
@@ -50,7 +54,7 @@ class Bench:
         self.sim = sim
         self.calls = Tampered(sim.engines[0].peers)
         self.spent = 0
-        self.executor = Rebuilder(self.calls)
+        self.executor = Rebuilder(self.calls, dirty)
 
     @asynccontextmanager
     async def slot(self, size: int) -> AsyncIterator[None]:
@@ -231,7 +235,7 @@ def test_a_trim_that_was_sent_under_an_older_layout_spares_what_has_become_the_l
             before = await bench.envelope(home, 4)
             paused, go_on = asyncio.Event(), asyncio.Event()
             late = asyncio.ensure_future(
-                Rebuilder(Late(bench.calls, paused, go_on)).trim(
+                Rebuilder(Late(bench.calls, paused, go_on), dirty).trim(
                     bench.job(), Trimmed(4, home, bench.other), 7, lambda: True
                 )
             )

@@ -15,6 +15,8 @@ from objstore.wire.messages import (
     Ok,
     RegAccept,
     RegAccepted,
+    RegBlank,
+    RegBlanks,
     RegDigested,
     RegDigests,
     RegDrop,
@@ -117,5 +119,18 @@ def test_a_commit_that_fails_leaves_it_as_it_was() -> None:
         assert (await pull(node)).reserved == ballot(5)
         asked = [ask(node, RegPrepare(P, 0, key(b"a"), ballot(time))) for time in (5, 6)]
         assert await asyncio.gather(*asked) == [RegRefused(ballot(5)), NOTHING]
+
+    with_node(check)
+
+
+def test_a_partition_is_blank_only_behind_its_fence_and_with_nothing_to_hand_on() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        await ask(node, RegForget(1, 0, ballot(8)))
+        await ask(node, RegReserve(2, 0, ballot(5)))
+        await ask(node, RegPrepare(3, 0, key(b"a"), ballot(5)))
+        await ask(node, RegFence([0, 1, 2, 3, 4, 5], 3))
+        await ask(node, RegFence([6], 2))
+        await ask(node, RegAccept(5, 3, key(b"a"), ballot(2), b"l", b"s"))
+        assert await ask(node, RegBlanks([*range(8)], 3)) == RegBlank([0, 4])
 
     with_node(check)

@@ -19,7 +19,7 @@ from objstore.node.scrub_place import FILE, Place, Places
 from objstore.node.scrub_sources import Fragments
 from objstore.node.service import NodeService
 from objstore.node.volumes import padded
-from objstore.wire.messages import FragDelete, FragPut, FragVerify
+from objstore.wire.messages import FragDelete, FragPut, FragRead, FragVerify, RegChanges
 from tests.sim.disk import SimDisk
 from tests.sim.loop import run
 from tests.unit.node.rig import Rig, ask, blob_in, whole
@@ -434,6 +434,23 @@ def test_a_round_that_is_begun_anew_in_the_middle_leaves_no_fragment_out() -> No
         first, second, third = sorted(stock.names)
         steps = [await source.step(at, "full") for at in (b"", first, second, b"")]
         assert [step.at for step in steps if step] == [first, second, third, first]
+        await node.close()
+
+    run(main, 21)
+
+
+def test_it_gives_way_to_repair_and_not_to_the_survey() -> None:
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open(scrub_rate=1)
+        stock = Stock(rig, node, 1)
+        await stock.fill()
+        assert node._scrub is not None
+        before = node._scrub._calls()
+        await ask(node, RegChanges(0, backfill=True))
+        assert node._scrub._calls() == before
+        await ask(node, FragRead(stock.names[0], 0, 1, backfill=True))
+        assert node._scrub._calls() > before
         await node.close()
 
     run(main, 21)

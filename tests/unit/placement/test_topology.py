@@ -338,3 +338,18 @@ def test_a_node_that_is_out_leaves_its_shards_to_its_own_zone_where_the_others_h
     found = topology(nodes, (nodes[0].id,))
     worst = [max(Counter(found.node(owner).zone for owner in found.data_owners(p)).values()) for p in PARTITIONS]
     assert max(worst) == 2
+
+
+def test_what_is_taken_over_from_the_map_before_is_what_would_be_computed() -> None:
+    nodes = cluster(9, 3)
+    layout, out = compute_layout(nodes[:8], CODE, BITS), (nodes[0].id,)
+    maps = [topology(members, gone, layout).map for members in (nodes[:8], nodes) for gone in ((), out)]
+
+    def answers(found: Topology) -> list[object]:
+        return [(found.data_owners(p), found.handoff(p), found.meta_view(p)) for p in PARTITIONS]
+
+    for before in map(Topology, maps):
+        answers(before)
+        for after in maps:
+            assert answers(Topology(after, before)) == answers(Topology(after))
+            assert Topology(after).places_data_as(before) == (after == before.map)

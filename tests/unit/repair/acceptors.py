@@ -106,7 +106,12 @@ class Acceptors:
                 return m.RegDigested(counts, [0] * len(counts)), b""
             case m.RegPull():
                 return self.pull(node, request)
+            case m.RegBlanks():
+                return m.RegBlank([p for p in request.partitions if self.is_blank((node, p), request.tag)]), b""
         raise AssertionError(request)
+
+    def is_blank(self, at: tuple[NodeId, int], tag: int) -> bool:
+        return self.fences.get(at, 0) >= tag and not (self.table(*at) or at in self.floors or at in self.reserved)
 
     def current(
         self,

@@ -14,7 +14,7 @@ from objstore.model.cluster import ClusterMap, ErasureCode, Node, View
 from objstore.model.errors import InsufficientStorage
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef
-from objstore.model.survey import Kind
+from objstore.model.survey import Budget, Kind
 from objstore.placement.layout import compute_layout
 from objstore.placement.topology import Topology
 from objstore.repair import dispatcher
@@ -82,7 +82,7 @@ class Noted:
 
 
 class Bench:
-    def __init__(self, blobs: int, missing: int = 1, members: tuple[NodeId, ...] = NODES) -> None:
+    def __init__(self, blobs: int, missing: int = 1, members: tuple[NodeId, ...] = NODES, size: int = 8 << 20) -> None:
         self.members = members
         nodes = tuple(Node(node, node[0], "z", 1) for node in members)
         view = View(1, compute_layout(nodes, CODE, 2))
@@ -91,7 +91,7 @@ class Bench:
         self.live(*members)
         self.inventory.set_replicas(0, 3, {})
         self.blobs = [
-            BlobRef(BlobId(bytes((0, 0, 0, 0, 0, i)) + bytes(10)), 90, "zfec", 2, 1, 16, 100) for i in range(blobs)
+            BlobRef(BlobId(bytes((0, 0, 0, 0, 0, i)) + bytes(10)), size, "zfec", 2, 1, 16, size) for i in range(blobs)
         ]
         for i, blob in enumerate(self.blobs):
             self.inventory.set_record(0, bytes(16) + b"\x01key%d" % i, Record(b"b", True, (blob,)))
@@ -131,6 +131,17 @@ class Bench:
         await asyncio.sleep(seconds)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
+
+
+@pytest.mark.parametrize(("budget", "most"), [("unlimited", 24), ("auto", 24), (1 << 20, 3)])
+def test_small_segments_go_together_unless_repair_is_held_back(budget: Budget, most: int) -> None:
+    async def main() -> None:
+        bench = Bench(60, size=90)
+        bench.pace.budget = budget
+        await bench.work(20)
+        assert bench.debt == 0 and bench.executor.most_at_once == most
+
+    run(main, 1)
 
 
 def test_all_is_repaired_with_bounded_work_and_the_oldest_first() -> None:

@@ -41,7 +41,8 @@ def test_lists_changes_and_notes_add_up(seed: int) -> None:
                 changes = [
                     (partition, bytes((partition, random.randrange(12))) + bytes(19), i % 2 == 0) for i in range(5)
                 ]
-                holdings.change(node, b"".join(FRAGMENT_CHANGE.pack(*change) for change in changes))
+                holdings.ask(node)
+                assert holdings.change(node, b"".join(FRAGMENT_CHANGE.pack(*change) for change in changes))
                 for _, one, is_here in changes:
                     (held[place].add if is_here else held[place].discard)(one)
             case _:
@@ -51,3 +52,17 @@ def test_lists_changes_and_notes_add_up(seed: int) -> None:
         for node in NODES:
             assert sorted(holdings.all_on(node)) == sorted(one for who, one in told if who == node)
             assert holdings.count(node) == sum(who == node for who, _ in told)
+
+
+@pytest.mark.parametrize("is_here", [True, False])
+def test_news_are_taken_during_repair_unless_they_contradict_what_it_did_meanwhile(is_here: bool) -> None:
+    holdings, node = Holdings(lambda *_: None, lambda *_: None), NODES[0]
+    rebuilt, other = b"r" * 21, b"o" * 21
+    news = FRAGMENT_CHANGE.pack(0, other, True) + FRAGMENT_CHANGE.pack(0, rebuilt, is_here)
+    holdings.ask(node)
+    holdings.note_stored(node, 0, rebuilt)
+    assert holdings.change(node, news) is is_here
+    assert set(holdings.all_on(node)) == ({other, rebuilt} if is_here else {rebuilt})
+    holdings.ask(node)
+    assert holdings.change(node, news)
+    assert set(holdings.all_on(node)) == ({other, rebuilt} if is_here else {other})

@@ -15,8 +15,8 @@ from objstore.model.ids import NodeId
 from objstore.model.limits import KIB, MIB
 from objstore.node.streams import IDLE_S
 from objstore.repair.pace import SMALL_WINDOW_BYTES, WHOLE_BYTES, Pace
-from objstore.repair.throttle import FLOOR, OPEN_FLOOR, WINDOW_MAX, WINDOW_START, Throttle
-from objstore.wire.messages import NodeStatsReply
+from objstore.repair.throttle import FLOOR, OPEN_FLOOR, WEIGHT_MIN, WINDOW_MAX, WINDOW_START, Throttle
+from objstore.wire.messages import NodeStats, NodeStatsReply
 from tests.sim.loop import run
 from tests.unit.repair.acceptors import StillClock
 
@@ -155,11 +155,11 @@ def test_a_budget_holds_the_mean_rate_whatever_the_window() -> None:
 def test_operations_wait_for_their_turn_and_cancelled_ones_leave_no_gap() -> None:
     async def main() -> None:
         pace = Pace(StillClock(), "auto")
-        took, most = await _operations(pace, 12, 0, 1.0)
+        took, most = await _operations(pace, 12, MIB, 1.0)
         assert (most, took) == (4, 3.0)
-        holders = [asyncio.create_task(_operations(pace, 1, 0, 10.0)) for _ in range(4)]
+        holders = [asyncio.create_task(_operations(pace, 1, MIB, 10.0)) for _ in range(4)]
         await asyncio.sleep(1)
-        waiting = [asyncio.create_task(pace.enter(0)) for _ in range(5)]
+        waiting = [asyncio.create_task(pace.enter(MIB)) for _ in range(5)]
         await asyncio.sleep(1)
         waiting[1].cancel()
         await asyncio.gather(*holders)
@@ -168,7 +168,7 @@ def test_operations_wait_for_their_turn_and_cancelled_ones_leave_no_gap() -> Non
         for task in waiting:
             if not task.cancelled():
                 pace.leave(task.result())
-        assert (await _operations(pace, 8, 0, 1.0))[1] == 4
+        assert (await _operations(pace, 8, MIB, 1.0))[1] == 4
         free = Pace(StillClock(), "unlimited")
         assert (await _operations(free, 50, 0, 1.0)) == (1.0, 50)
 
@@ -191,7 +191,7 @@ def test_a_delay_that_nobody_minds_is_too_much_while_clients_are_under_way() -> 
         throttle.step(tick * 0.1, margin=2, in_use=20)
     assert throttle.window == WINDOW_MAX and not throttle.among_clients
     among_clients(throttle, 10, 20, took=0.008)
-    assert throttle.window == FLOOR
+    assert throttle.window == WEIGHT_MIN
     assert "clients come first" in throttle.why
     for tick in range(200, 400):  # they have gone
         throttle.hear(tick * 0.1, "n1", 2000)
@@ -200,13 +200,23 @@ def test_a_delay_that_nobody_minds_is_too_much_while_clients_are_under_way() -> 
     assert throttle.window == WINDOW_MAX and not throttle.why
 
 
+@pytest.mark.parametrize(("calls", "margin", "window"), [(10, 1, 1 / 8), (160, 1, 1 / 2), (5000, 1, 1), (10, 0, 4)])
+def test_it_keeps_as_many_calls_under_way_as_clients_do(calls: int, margin: int, window: float) -> None:
+    throttle = Throttle()
+    for tick in range(200):
+        throttle.hear(tick * 0.1, "n1", tick * calls)
+        throttle.observe(tick * 0.1, "op", 0.01 if tick else 0.001)
+        throttle.step(tick * 0.1, margin=margin, in_use=20)
+    assert throttle.window == pytest.approx(window, rel=0.05)
+
+
 def test_a_repair_after_clients_have_gone_begins_as_if_there_had_been_none() -> None:
     throttle = Throttle()
     for tick in range(200):
         throttle.hear(tick * 0.1, "n1", min(tick, 100) * 10)
         throttle.step(tick * 0.1, margin=None, in_use=0)
         if tick == 100:
-            assert throttle.window == FLOOR
+            assert throttle.window == WEIGHT_MIN
     assert throttle.window == WINDOW_START
     for tick in range(200, 212):
         throttle.observe(tick * 0.1, "op", 0.005)
@@ -225,7 +235,7 @@ def test_repair_begins_slowly_among_clients_and_a_node_that_was_started_again_is
     for tick in range(20):
         throttle.hear(tick * 0.1, ("n1", 1), tick * 10)
         throttle.step(tick * 0.1, margin=None, in_use=0)
-    assert throttle.window == 1.0
+    assert throttle.window == WEIGHT_MIN
     quiet = Throttle()
     before = quiet.window
     for tick, (boot, calls) in enumerate([(1, 100), (1, 100), (1, 101), (2, 5000), (2, 5000)]):
@@ -240,8 +250,12 @@ def test_operations_are_small_while_clients_are_under_way_unless_the_operator_wa
         stats = NodeStatsReply("n1", "n1", 0, 0, 0, 0, 0, 7)
         assert pace.window_bytes == WINDOW_BYTES
         pace.hear(NodeId("n1"), stats)
-        pace.hear(NodeId("n1"), msgspec.structs.replace(stats, client_calls=100))
-        pace.step(2)
+        pace.hear(NodeId("n1"), msgspec.structs.replace(stats, client_calls=100_000))
+        for _ in range(6):
+            pace.observe(NodeStats(), 0, 0.01)
+            pace.step(2)
+            await asyncio.sleep(0.5)
+        assert pace.weight_of_job(100) == 1
         assert pace.window_bytes == SMALL_WINDOW_BYTES
         for size, most in ((WHOLE_BYTES, 1), (WHOLE_BYTES // 4, 4), (100, 8)):
             assert (await _operations(pace, 20, size, 1.0))[1] == most, "small ones go together, up to one large"
@@ -249,6 +263,23 @@ def test_operations_are_small_while_clients_are_under_way_unless_the_operator_wa
         assert pace.window_bytes == WINDOW_BYTES
 
     run(main, seed=1)
+
+
+def test_where_one_operation_goes_at_a_time_one_that_hangs_is_passed() -> None:
+    async def main() -> None:
+        pace = Pace(StillClock(), "auto")
+        for calls in (0, 10):
+            pace.hear(NodeId("n1"), NodeStatsReply("n1", "n1", 0, 0, 0, 0, 0, 7, client_calls=calls))
+        pace.step(2)
+        assert (await _operations(pace, 5, 100, 0.01))[1] == 1
+        hanging, others = (asyncio.create_task(_operations(pace, *how)) for how in ((3, 100, 10.0), (20, 100, 0.01)))
+        for _ in range(10):
+            await asyncio.sleep(0.1)
+            pace.step(2)
+        assert others.done()
+        await hanging
+
+    run(main, 1)
 
 
 def test_a_budget_that_is_set_meanwhile_lets_no_stream_go_silent() -> None:

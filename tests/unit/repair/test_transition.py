@@ -8,7 +8,7 @@ import random
 import pytest
 
 from objstore.model.clock import Ballot
-from objstore.model.errors import Unavailable
+from objstore.model.errors import InvalidRequest, Unavailable
 from objstore.model.ids import NodeId
 from objstore.model.records import Register, encode
 from objstore.placement.topology import Topology
@@ -50,6 +50,29 @@ def test_after_a_change_the_new_owners_alone_have_everything(rows: list[str]) ->
                 if node not in owners:
                     assert not world.acceptors.table(node, partition), "a former owner still holds registers"
         await check(world, stored)
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("earlier_release", ["", "B"])
+def test_only_partitions_that_are_blank_with_all_old_owners_are_not_read(earlier_release: str) -> None:
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        world.acceptors.down = {NodeId("A"): None}
+        stored = await fill(world, 1)
+        world.acceptors.down = {NodeId("C"): None}
+        read: set[int] = set()
+
+        def before(node: NodeId, request: m.Request) -> None:
+            if isinstance(request, m.RegBlanks) and node == earlier_release:
+                raise InvalidRequest("the request inside cannot be read")
+            if isinstance(request, m.RegPull):
+                read.add(request.partition)
+
+        world.acceptors.before_call = before
+        assert await world.change_layout(2, layout_of("ABCDEF", ["DEF"])) == ""
+        await check(world, stored)
+        assert len(read) == (4 if earlier_release else 1)
 
     run(main, 1)
 

@@ -1,0 +1,51 @@
+"""Fencing the old owners of metadata in a transition, and finding the partitions in which they have nothing to hand on.
+
+A bucket lies in 16 partitions, so with few buckets most are blank. To sync one would take a message to each owner, and
+change nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping, Sequence
+
+from objstore.engine.calls import Calls, ask, in_parallel
+from objstore.model.errors import ObjstoreError
+from objstore.model.ids import NodeId
+from objstore.register.quorum import has_majority
+from objstore.wire.messages import Ok, RegBlank, RegBlanks, RegFence
+
+log = logging.getLogger(__name__)
+
+WIDTH = 16  # nodes at a time
+TIMEOUT_S = 10.0  # up to 2^16 partitions in one commit
+
+Fenced = Mapping[NodeId, Collection[int]]
+"""Nodes that have confirmed, each with its partitions that it has then found blank."""
+
+
+async def fence(calls: Calls, owners: Mapping[int, Sequence[NodeId]], tag: int) -> Fenced:
+    """Ask the owners of these partitions to refuse older tags."""
+    wanted: dict[NodeId, list[int]] = {}
+    for partition, nodes in owners.items():
+        for node in nodes:
+            wanted.setdefault(node, []).append(partition)
+    done: dict[NodeId, Collection[int]] = {}
+
+    async def one(node: NodeId) -> None:
+        try:
+            await ask(calls, node, RegFence(wanted[node], tag), Ok, timeout_s=TIMEOUT_S)
+            done[node] = ()  # an earlier release does not know the next question
+            blank, _ = await ask(calls, node, RegBlanks(wanted[node], tag), RegBlank, timeout_s=TIMEOUT_S)
+            done[node] = frozenset(blank.partitions)
+        except ObjstoreError as error:
+            what = "names no blank partitions" if node in done else "is not fenced"
+            log.info("transition: node %s %s: %s", node, what, error)
+
+    await in_parallel(WIDTH, [node for node in sorted(wanted) if calls.is_up(node)], one)
+    return done
+
+
+def is_blank(partition: int, owners: Sequence[NodeId], fenced: Fenced) -> bool:
+    """With all that a sync would read from."""
+    return has_majority(owners, fenced) and all(partition in fenced[node] for node in owners if node in fenced)
