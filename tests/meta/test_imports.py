@@ -11,9 +11,10 @@ import pytest
 
 from tests.meta.source import ROOT, Module, imports, modules, names
 
-# One fresh process per module, forked from one interpreter that has imported none of them.
+# One fresh process per module, forked from one interpreter that has imported none of them, only large libraries.
 _EACH_ALONE = """
 import importlib, os, sys, traceback
+import aiohttp.web, msgspec, rich.console
 failed = []
 for name in sys.argv[1:]:
     pid = os.fork()
@@ -59,10 +60,16 @@ def test_every_module_can_be_imported() -> None:
     _loaded_by(f"import {', '.join(importable)}")
 
 
+def _package(name: str) -> str:
+    return name.rpartition(".")[0] or name
+
+
 @pytest.mark.long
-def test_every_module_can_be_imported_first() -> None:
-    importable = sorted(name for name in names() if not name.endswith("__main__"))
-    run = subprocess.run([sys.executable, "-c", _EACH_ALONE, *importable], capture_output=True, text=True, timeout=100)
+@pytest.mark.parametrize("package", sorted({_package(name) for name in names()}))
+def test_every_module_can_be_imported_first(package: str) -> None:
+    """By packages: each module loads all that it needs anew, so the work grows with the square of their number."""
+    own = sorted(name for name in names() if _package(name) == package and not name.endswith("__main__"))
+    run = subprocess.run([sys.executable, "-c", _EACH_ALONE, *own], capture_output=True, text=True, timeout=100)
     assert run.returncode == 0, run.stderr
 
 
