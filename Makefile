@@ -12,7 +12,8 @@ VENV := .venv
 BIN := $(VENV)/bin
 export PYTHONDONTWRITEBYTECODE :=  # tests start many processes, and compiled modules start sooner
 
-.PHONY: demo test lint check clients prove clean
+.PHONY: demo test lint check clients prove search long clean
+.NOTPARALLEL:
 
 demo: $(VENV)/.installed
 	$(BIN)/objstore demo
@@ -34,10 +35,16 @@ check: lint
 clients: $(VENV)/.installed-test
 	@$(BIN)/python -m tests.s3.clients.prepare build/clients
 
-prove: clients
+prove: search long
+
+# What goes on for as long as one likes,
+search: $(VENV)/.installed-test
 	$(BIN)/python -m tests.sim.explorer --schedules $(SCHEDULES) --jobs 2
 	$(BIN)/python -m tests.sim --start 10 --seeds 2190 --jobs 2 --minutes $(SIM_MINUTES)
 	$(BIN)/python -m tests.sim --start 100000 --seeds 200 --jobs 2 --minutes 3  # with boards
+
+# and what has an end of its own.
+long: clients
 	$(BIN)/python -m tests.sim --canaries --jobs 2
 	OBJSTORE_LONG=1 $(BIN)/pytest -n 2 --dist worksteal -m "long and not process"
 	OBJSTORE_LONG=1 $(BIN)/pytest -m "long and process"
