@@ -226,6 +226,8 @@ class Engine(Protocol):
         self, bucket: str, key: str, upload_id: str, *, after: int = 0, limit: int = 1000
     ) -> PartPage: ...
 
+    async def named_parts(self, bucket: str, key: str, upload_id: str, numbers: Sequence[int]) -> PartPage: ...
+
     async def list_uploads(
         self,
         bucket: str,

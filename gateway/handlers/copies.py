@@ -159,7 +159,7 @@ async def copy_part(call: Call) -> web.StreamResponse:
     wanted = parse_copy_range(range_header, info.size)
     if wanted.length > limits.PUT_SIZE_MAX:
         raise S3Error("InvalidRequest", "One part has at most 5 GiB: copy a range of the source.")
-    upload = await call.engine.list_parts(call.bucket, call.key, call.upload_id, limit=1)
+    upload = await call.engine.named_parts(call.bucket, call.key, call.upload_id, ())
     unseal = unseal_for(call)
     unseal(upload.sealed)  # refused before a late answer has begun
     sealing_of_source(call, info)

@@ -104,9 +104,11 @@ async def _object_checksum(call: Call, chosen: tuple[CompletePart, ...]) -> tupl
     An upload that is not open has none to compute: the engine knows whether this is a repeat of its completion.
     """
     try:
-        upload_headers, stored = await _stored_parts(call)
+        page = await call.engine.named_parts(call.bucket, call.key, call.upload_id, [part.number for part in chosen])
     except NoSuchUpload:
         return {}, b""
+    check_upload_key(call, page.sealed)
+    upload_headers, stored = page.headers, {part.number: part for part in page.parts}
     parts: list[PartInfo] = []
     for part in chosen:
         found = stored.get(part.number)
@@ -123,16 +125,3 @@ async def _object_checksum(call: Call, chosen: tuple[CompletePart, ...]) -> tupl
     whole = checksums.combined(upload_headers, [(part.headers, part.size) for part in parts])
     checksums.check_complete(upload_headers, call.headers, whole)
     return whole, part_digests(whole, [part.headers for part in parts])
-
-
-async def _stored_parts(call: Call) -> tuple[dict[str, str], dict[int, PartInfo]]:
-    """Headers of the upload, and its parts by number."""
-    stored: dict[int, PartInfo] = {}
-    after = 0
-    while True:
-        page = await call.engine.list_parts(call.bucket, call.key, call.upload_id, after=after)
-        check_upload_key(call, page.sealed)
-        stored.update((part.number, part) for part in page.parts)
-        if not page.truncated:
-            return page.headers, stored
-        after = page.next_after

@@ -78,6 +78,7 @@ class Operations:
         self.create_upload = uploads.create
         self.put_part = guarded.put_part(uploads.put_part) if usage is not None else uploads.put_part
         self.list_parts = uploads.list_parts
+        self.named_parts = uploads.named_parts
         self.list_uploads = uploads.list_uploads
         self.complete_upload = guarded.complete(uploads.complete) if usage is not None else uploads.complete
         self.abort_upload = uploads.abort

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from itertools import pairwise
+from itertools import pairwise, takewhile
 
 import msgspec
 
@@ -70,6 +70,7 @@ from objstore.ports import Buffer, Clock, Random
 from objstore.register.change import Outcome, body_of
 
 ATTEMPTS_MAX = 16  # of one Complete among rivals
+PARTS_AT_ONCE = 64  # that are read
 
 
 class Multipart:
@@ -155,9 +156,17 @@ class Multipart:
         upload = _parse_id(upload_id)
         state = await self._open_upload(bucket.id, key, upload)
         parts = await self._parts(bucket.id, upload, after, limit + 1)
-        shown = [PartInfo(p.number, p.size, p.etag, p.modified_ms, p.headers) for p in parts[:limit]]
+        shown = [_shown(part) for part in parts[:limit]]
         truncated = len(parts) > limit and limit > 0
         return PartPage(state.headers, shown, truncated, shown[-1].number if shown else after, state.sealed)
+
+    async def named_parts(self, bucket_name: str, key: str, upload_id: str, numbers: Sequence[int]) -> PartPage:
+        """As `list_parts`, of these in their order, up to the first that is not there."""
+        bucket = await self._buckets.get(bucket_name, fresh=True)
+        upload = _parse_id(upload_id)
+        state = await self._open_upload(bucket.id, key, upload)
+        shown = [_shown(part) for part in await self._named(bucket.id, upload, numbers)]
+        return PartPage(state.headers, shown, False, 0, state.sealed)
 
     async def list_uploads(
         self,
@@ -320,7 +329,7 @@ class Multipart:
 
     async def _check_parts(self, bucket: BucketId, upload: bytes, named: Sequence[tuple[int, str]]) -> list[PartState]:
         """The parts that are named, as they are stored. Raises InvalidPart and PartTooSmall."""
-        stored = {part.number: part for part in await self._parts(bucket, upload, 0, limits.PARTS_MAX)}
+        stored = {part.number: part for part in await self._named(bucket, upload, [number for number, _ in named])}
         chosen: list[PartState] = []
         for number, etag in named:
             part = stored.get(number)
@@ -422,11 +431,26 @@ class Multipart:
         found = await self._registers.scan_all(
             bucket, Space.PART, start=part_name(upload, after + 1), end=after_prefix(upload), limit=limit
         )
+        return await self._read_parts([RegisterKey(bucket, Space.PART, name) for name, _ in found])
+
+    async def _named(self, bucket: BucketId, upload: bytes, numbers: Sequence[int]) -> list[PartState]:
+        """Without a scan, which always asks nodes: what this process has written it knows."""
+        possible = takewhile(lambda number: 0 < number <= limits.PARTS_MAX, dict.fromkeys(numbers))
+        return await self._read_parts([part_key(bucket, upload, number) for number in possible])
+
+    async def _read_parts(self, keys: Sequence[RegisterKey]) -> list[PartState]:
+        """Up to the first that is not there. None goes while its upload is open."""
         parts: list[PartState] = []
-        for i in range(0, len(found), 64):
-            reads = (self._body(RegisterKey(bucket, Space.PART, name)) for name, _ in found[i : i + 64])
-            parts += [decode(body, PartState) for body in await asyncio.gather(*reads) if body]
+        for at in range(0, len(keys), PARTS_AT_ONCE):
+            bodies = await asyncio.gather(*map(self._body, keys[at : at + PARTS_AT_ONCE]))
+            parts += [decode(body, PartState) for body in takewhile(bool, bodies)]
+            if not all(bodies):
+                break
         return parts
+
+
+def _shown(part: PartState) -> PartInfo:
+    return PartInfo(part.number, part.size, part.etag, part.modified_ms, part.headers)
 
 
 def _joint_etag(named: Sequence[tuple[int, str]]) -> str:

@@ -128,7 +128,7 @@ async def _count_uploads(engine: Operations, bucket: str, census: Census) -> Non
             page = await engine.list_uploads(bucket, after_key=after[0], after_upload=after[1])
             for upload in page.uploads:
                 try:
-                    sealed = (await engine.list_parts(bucket, upload.key, upload.upload_id, limit=1)).sealed
+                    sealed = (await engine.named_parts(bucket, upload.key, upload.upload_id, ())).sealed
                 except NoSuchUpload:
                     continue  # ended meanwhile; what it has made is counted with the objects
                 if sealed is not None and sealed.kind != BY_CLIENT:

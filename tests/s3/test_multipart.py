@@ -214,3 +214,19 @@ def test_a_checksum_sent_with_the_completion_is_of_the_object_and_not_of_the_doc
     assert complete("same", right)()["ChecksumCRC32"] == right
     assert complete("bare", right.partition("-")[0])()["ChecksumCRC32"] == right
     assert error_code(complete("wrong", "AAAAAA==")) == "BadDigest"
+
+
+def test_complete_reads_the_parts_that_it_names_and_lists_none(
+    s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    where = begin(s3, bucket)
+    parts = upload_parts(s3, where, {1: FIRST, 2: b"left out", 4: FIRST, 10_000: LAST})
+    monkeypatch.setattr("objstore.engine.multipart.PARTS_AT_ONCE", 2)
+    monkeypatch.delattr("tests.s3.memory_engine.MemoryRegisters.scan_all")
+    parts[1]["PartNumber"] = 3
+    with pytest.raises(s3.exceptions.ClientError, match="part 3 was not uploaded"):
+        s3.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
+    del parts[1]
+    s3.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
+    monkeypatch.undo()
+    assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == FIRST + FIRST + LAST
