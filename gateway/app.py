@@ -19,7 +19,8 @@ from itertools import count
 import msgspec
 from aiohttp import web
 
-from gateway import access_log, pages
+from gateway import access_log, coming, pages
+from gateway.coming import Coming, PlainBody
 from gateway.handlers import HANDLERS, cors
 from gateway.handlers.access import Access
 from gateway.handlers.call import Call, Trace
@@ -49,7 +50,7 @@ BODY_BYTES_MAX = 256 * 1024  # ... and a longer body
 CLIENT_GONE = "ClientGone"  # in the log only
 _KNOWN = nullcontext()
 
-_Source = web.BaseRequest | bytes  # see `Call`
+_Source = web.BaseRequest | PlainBody  # see `Call`
 
 
 class Begun(msgspec.Struct, frozen=True):
@@ -58,7 +59,7 @@ class Begun(msgspec.Struct, frozen=True):
     asked: Reading
     began: float  # monotonic seconds
     looking: Looking | None = None  # one that waits is in flight until `looked` or `handle` answer it, or `let_go`
-    body: bytes | None = None  # of one that needs no parser: it is in flight, and has to be given to `unparsed`
+    body: PlainBody | None = None  # of one that needs no parser: it is in flight, and has to be given to `unparsed`
 
 
 class Gateway:
@@ -137,11 +138,12 @@ class Gateway:
         asked = self._plain.read(request[:end], clock.wall_ms() / 1000)
         if asked is None:
             return None
-        is_whole = len(request) - end == int(asked.headers.get("content-length", 0)) <= BODY_BYTES_MAX
-        if not (is_whole and self._may_wait(asked)):
+        length, has_come = int(asked.headers.get("content-length", 0)), len(request) - end
+        is_at_hand = has_come == length <= BODY_BYTES_MAX and "expect" not in asked.headers
+        if not ((is_at_hand or has_come <= length <= coming.BYTES_MAX) and self._may_wait(asked)):
             return Begun(asked, began)
         self._take_on(connection)
-        return Begun(asked, began, body=request[end:])
+        return Begun(asked, began, body=request[end:] if is_at_hand else Coming(request[end:], length))
 
     def _may_wait(self, asked: Reading) -> bool:
         """Whether it gets a place at once. Those of strangers are counted where they are handled."""
@@ -208,12 +210,12 @@ class Gateway:
         try:
             try:
                 if begun is None:
-                    assert not isinstance(source, bytes)
+                    assert not isinstance(source, PlainBody)
                     response = await self._serve(source, trace)
                 else:
-                    trace.started = begun.began
-                    self._need_place()
                     asked, looking = begun.asked, begun.looking
+                    trace.started, trace.awaits_continue = begun.began, "expect" in asked.headers
+                    self._need_place()
                     response = await self._answer(connection, source, trace, asked, clock.wall_ms(), looking)
             except Exception as error:  # noqa: BLE001  the root of the request: everything unforeseen is logged there
                 response = self._failed(connection, trace, error)

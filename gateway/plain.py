@@ -1,8 +1,9 @@
 """Plain requests: those that come by the thousand (`OPERATIONS`), understood and authenticated without parser.
 
 Plain is a whole head of HTTP/1.1 in visible ASCII, with no header twice and none that bears on body or connection, but
-for the length of a PUT: what every parser reads alike. It is not signed, or with a permanent key. Nothing is refused
-here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`), by the same functions.
+for the length and the `Expect` of a PUT: what every parser reads alike. It is not signed, or with a permanent key.
+Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`), by the
+same functions.
 
 Requests that one client has signed in one second often differ only in path, signature and id of the call. All else,
 their *form*, is read once.
@@ -42,6 +43,7 @@ from gateway.settings import GatewaySettings
 OPERATIONS: Final = (
     Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.PUT_OBJECT, Operation.DELETE_OBJECT, Operation.UPLOAD_PART,
     Operation.LIST_OBJECTS, Operation.LIST_OBJECTS_V2, Operation.LIST_OBJECT_VERSIONS, Operation.HEAD_BUCKET,
+    Operation.GET_BUCKET_LOCATION,
 )  # fmt: skip
 FORMS_MAX: Final = 1024  # some 3 KB each, 25 at most
 CALL_ID: Final = "amz-sdk-invocation-id"  # SDKs number their calls, and some sign the number
@@ -54,9 +56,7 @@ _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybod
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
 _SIGNATURE_CHARS: Final = 64
 _LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
-_NOT_PLAIN: Final = frozenset(
-    ("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1", "expect", ORIGIN, TOKEN)
-)
+_NOT_PLAIN: Final = frozenset(("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1", ORIGIN, TOKEN))
 
 
 class Reading(msgspec.Struct, frozen=True, gc=False):
@@ -161,6 +161,8 @@ def _headers(method: str, block: str) -> dict[str, str] | None:
     lines = [line.partition(": ") for line in block[2:].split("\r\n")]
     headers = {name.lower(): value.rstrip() for name, _, value in lines}
     if len(headers) < len(lines) or "host" not in headers or not _NOT_PLAIN.isdisjoint(headers):
+        return None
+    if "expect" in headers and (method != "PUT" or headers["expect"].lower() != "100-continue"):
         return None
     stays = headers.get("connection", "keep-alive").lower() == "keep-alive"
     length = headers.get("content-length", "0")

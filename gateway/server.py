@@ -21,7 +21,9 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
+from gateway import coming
 from gateway.app import Begun, Gateway
+from gateway.coming import Coming
 from gateway.handlers.callers import Client
 from gateway.handlers.responses import Whole, failure, stamp
 from gateway.intake import Lender
@@ -41,6 +43,9 @@ READ_BUFFER_BYTES = 64 * 1024  # twice this is read of a body that nobody has as
 BACKLOG = 1024
 _BUG = "a bug: no ready answer could be made, so the request takes the slower way; please report this"
 _LOOPBACK = ("127.0.0.1", "::1")
+
+# The parser may get a body that is `Coming` too (`_catch_up`), where nobody reads it: that must not stop the socket.
+assert coming.BYTES_MAX <= 2 * READ_BUFFER_BYTES
 
 
 class _Outbox:
@@ -77,6 +82,7 @@ class _Connection(Lender):
         "_answered",
         "_begin",
         "_begun",
+        "_coming",
         "_gateway",
         "_handling",
         "_has_begun",
@@ -99,7 +105,8 @@ class _Connection(Lender):
         self._has_ended = False  # the client has closed its direction
         self._answered = 0  # of the requests that were parsed; not one after which the connection ends
         self._begun: Begun | None = None  # the next request to be handled
-        self._held = b""  # that one, while it is kept from the parser: it may be answered without
+        self._held: bytes | bytearray = b""  # that one, while it is kept from the parser: it may be answered without
+        self._coming: Coming | None = None  # its body, until that is whole
         self._handling: asyncio.Task[Whole] | None = None  # the last one that was begun with its body
         self._peer = Client("", secure=False)
         self._watch: asyncio.TimerHandle | None = None  # over a client that has to take what waits for it
@@ -124,6 +131,8 @@ class _Connection(Lender):
             super().data_received(self._begin)
 
     def data_received(self, data: bytes) -> None:
+        if self._coming is not None and data and self._holds_more(self._coming, data):
+            return
         sharing, transport = self._gateway.sharing, self.transport
         self._catch_up()
         if data and transport is not None:
@@ -136,6 +145,17 @@ class _Connection(Lender):
                     return
                 self._left = left_of_request(data)
         super().data_received(data)
+
+    def _holds_more(self, body: Coming, data: bytes) -> bool:
+        """False: the parser has to get them, too. It sees all of a request or nothing, so takes no body for one."""
+        body.add(data)
+        if not body.left:
+            self._coming = None
+        if not self._held or len(data) > self._left:
+            return False
+        self._held += data
+        self._left = body.left
+        return True
 
     def _answers_at_once(self, transport: asyncio.Transport, request: bytes) -> bool:
         """Not before earlier ones are answered, nor to a client that does not read."""
@@ -154,18 +174,21 @@ class _Connection(Lender):
             return False
         if outcome.body is not None:
             self._handling = self._loop.create_task(self._handle_unparsed(outcome))
+            if isinstance(outcome.body, Coming) and outcome.body.left:
+                self._coming, self._left = outcome.body, outcome.body.left
         elif outcome.looking is not None and not outcome.looking.task.done():
             outcome.looking.task.add_done_callback(partial(self._looked, outcome))
         else:
             return False
-        self._held = request
+        self._held = request if self._coming is None else bytearray(request)
         return True
 
     async def _handle_unparsed(self, begun: Begun) -> Whole:
         """To its end, and into the log, also when the client has gone."""
         response = await self._gateway.unparsed(self, self._peer, begun)
         if self._held and self.transport is not None:
-            self._release(self.transport, response.render(begun.asked.method))
+            is_whole = self._coming is None  # else aiohttp waits for the rest, and drops it
+            self._release(self.transport, response.render(begun.asked.method) if is_whole else None)
             if response.keep_alive is False and self._begun is None:
                 self.force_close()
         return response
@@ -203,7 +226,7 @@ class _Connection(Lender):
         and what was not is parsed."""
         if self._held:
             request, self._held = self._held, b""
-            super().data_received(request)
+            super().data_received(bytes(request))
         elif self.transport in self._outbox.waiting:
             self._outbox.send()
 
@@ -254,6 +277,8 @@ class _Connection(Lender):
             self._begun = None
             begun.looking.task.cancel()
             self._gateway.let_go(self)
+        if self._coming is not None:
+            self._coming.lose()
         super().connection_lost(exc)
         if self._watch is not None:
             self._watch.cancel()

@@ -7,11 +7,12 @@ authentication and the checks of headers. Nothing may be committed unless `Paylo
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 
 from aiohttp import StreamReader, web
 
+from gateway.coming import Coming, PlainBody
 from gateway.handlers.call import Call, Trace
 from gateway.intake import BYTES_PER_S_MIN, Intake, Lender
 from gateway.s3.errors import S3Error
@@ -23,35 +24,47 @@ from objstore.ports import Buffer
 
 INTAKE_BYTES_MIN = 128 << 10  # less is not worth taking the socket from its parser
 BUFFER_BYTES = 512 << 10  # of a body that is being read, in memory before its handler has it
+_THREAD_BYTES_MIN = 128 << 10  # of which a SHA is worth a thread
 _TURN_BYTES = 1 << 20  # are hashed before others get a turn
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
 def upload(call: Call, payload: Payload) -> AsyncIterator[Buffer]:
     """The bytes of one object or part. `payload.finish` then vouches for them, or raises."""
-    if isinstance(call.source, bytes):
-        return _AtHand(call.source, call.trace, payload)
+    if isinstance(call.source, PlainBody):
+        return _Unparsed(call.source, call, payload)
     if (call.request.content_length or 0) < INTAKE_BYTES_MIN:
         return _decoded(received(call), payload)
     return _LargeUpload(call, payload)
 
 
-class _AtHand(AsyncIterator[Buffer]):
-    """As `_decoded`, of a body that came with its head. No generator: the loop keeps account of each of those."""
+class _Unparsed(AsyncIterator[Buffer]):
+    """As `_decoded`, in one piece. No generator: the loop keeps account of each of those."""
 
-    def __init__(self, body: bytes, trace: Trace, payload: Payload) -> None:
-        self._body: bytes | None = body  # until it is taken
-        self._trace = trace
+    def __init__(self, body: PlainBody, call: Call, payload: Payload) -> None:
+        self._body: PlainBody | None = body  # until it is taken
+        self._call = call
         self._payload = payload
 
     async def __anext__(self) -> Buffer:
         body, self._body = self._body, None
         if body is not None:
-            self._trace.bytes_in = len(body)
-            return b"".join(self._payload.feed(body))
+            data = body if isinstance(body, bytes) else await self._waited_for(body)
+            self._call.trace.bytes_in = len(data)
+            return b"".join(self._payload.feed(data))
         if self._payload.is_whole:
             self._payload.check_hash()
         raise StopAsyncIteration
+
+    async def _waited_for(self, body: Coming) -> bytearray:
+        call = self._call
+        _tell_to_continue(call.connection.transport, call.trace)
+        try:
+            await body.wait(call.settings.body_idle_s)
+        except (TimeoutError, ConnectionError) as error:
+            call.trace.bytes_in = len(body.data)
+            raise S3Error("RequestTimeout" if isinstance(error, TimeoutError) else "IncompleteBody") from None
+        return body.data
 
 
 async def _decoded(buffers: AsyncIterator[Buffer], payload: Payload) -> AsyncIterator[Buffer]:
@@ -63,17 +76,23 @@ async def _decoded(buffers: AsyncIterator[Buffer], payload: Payload) -> AsyncIte
 
 
 class _LargeUpload(Filling):
-    """What the connection has read already comes as that of a small one, the rest by an `Intake`."""
+    """What the connection has read already comes as that of a small one, the rest by an `Intake`.
+
+    A SHA of what was filled is computed while the engine codes and stores it. Nothing else is fed before that is done,
+    and the body does not end: so nothing is committed unverified."""
 
     def __init__(self, call: Call, payload: Payload) -> None:
         self._call = call
         self._payload = payload
         self._length = call.request.content_length or 0
         self._intake: Intake | None = None
-        self._pieces = _decoded(self._buffers(), payload)
+        self._pieces = self._decoded()
+        self._feeding: asyncio.Future[None] | None = None
 
-    def __anext__(self) -> Awaitable[Buffer]:
-        return anext(self._pieces)
+    async def __anext__(self) -> Buffer:
+        if self._feeding is not None:
+            await self._feeding
+        return await anext(self._pieces)
 
     def can_fill(self, length: int) -> bool:
         intake = None if self._payload.is_framed else self._borrowed()
@@ -81,6 +100,11 @@ class _LargeUpload(Filling):
 
     async def fill(self, places: Sequence[memoryview]) -> None:
         await self._receive(places)
+        if self._feeding is not None:
+            await self._feeding
+        if self._is_slow(sum(map(len, places))):
+            self._feeding = asyncio.get_running_loop().run_in_executor(None, self._feed, places)
+            return
         fed = 0
         for place in places:
             self._payload.feed(place)
@@ -88,23 +112,34 @@ class _LargeUpload(Filling):
                 fed = 0
                 await asyncio.sleep(0)
 
-    async def _buffers(self) -> AsyncIterator[Buffer]:
+    def _feed(self, places: Sequence[memoryview]) -> None:
+        for place in places:
+            self._payload.feed(place)
+
+    async def _decoded(self) -> AsyncIterator[Buffer]:
+        payload, loop = self._payload, asyncio.get_running_loop()
         async with aclosing(received(self._call)) as parsed:
-            while (intake := self._borrowed()) is None:
-                if (data := await anext(parsed, None)) is None:
-                    return
-                yield data
-        while intake.left:
+            while (intake := self._borrowed()) is None and (data := await anext(parsed, None)):
+                for piece in payload.feed(data):  # in no thread: the parser would read on, and never be drained
+                    yield piece
+        while intake is not None and intake.left:
             buffer = memoryview(fresh_buffer(min(intake.left, BUFFER_BYTES)))
             await self._receive([buffer])
-            yield buffer
+            is_slow = self._is_slow(len(buffer))
+            for piece in await loop.run_in_executor(None, payload.feed, buffer) if is_slow else payload.feed(buffer):
+                yield piece
+        if payload.is_whole:
+            payload.check_hash()
+
+    def _is_slow(self, length: int) -> bool:
+        return length >= _THREAD_BYTES_MIN and self._payload.takes_sha
 
     def _borrowed(self) -> Intake | None:
         request, trace = self._call.request, self._call.trace
         left, connection = self._length - trace.bytes_in, request.protocol
         is_drained = request.content.total_bytes == trace.bytes_in
         if self._intake is None and left >= INTAKE_BYTES_MIN and is_drained and isinstance(connection, Lender):
-            _tell_to_continue(request, trace)
+            _tell_to_continue(request.transport, trace)
             self._intake = connection.lend(request.content, left, self._call.settings.body_idle_s)
         return self._intake
 
@@ -150,7 +185,7 @@ async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySett
     read = _first_buffer if request.content_length else type(content).readany  # HTTP chunks may be tiny
     now = settings.clock.monotonic
     patience = settings.body_idle_s
-    _tell_to_continue(request, trace)
+    _tell_to_continue(request.transport, trace)
     while True:
         try:
             if content.total_bytes > trace.bytes_in or content.is_eof():
@@ -178,8 +213,7 @@ async def _first_buffer(content: StreamReader) -> bytes:
     return data
 
 
-def _tell_to_continue(request: web.BaseRequest, trace: Trace) -> None:
-    transport = request.transport
+def _tell_to_continue(transport: asyncio.Transport | None, trace: Trace) -> None:
     if trace.awaits_continue and transport is not None:
         trace.awaits_continue = False
         transport.write(_CONTINUE)

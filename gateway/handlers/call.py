@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 from aiohttp import web
 
+from gateway.coming import PlainBody
 from gateway.handlers.access import Access
 from gateway.handlers.callers import Client
 from gateway.port import Engine
@@ -42,7 +43,7 @@ class Call(msgspec.Struct):
     engine: Engine
     settings: GatewaySettings
     connection: web.RequestHandler
-    source: web.BaseRequest | bytes  # as it was parsed; of a plain one that came whole, its body
+    source: web.BaseRequest | PlainBody  # as it was parsed; of one that needs no parser, its body
     trace: Trace
     target: Target
     headers: Mapping[str, str]  # lower-case names
@@ -52,7 +53,7 @@ class Call(msgspec.Struct):
 
     @property
     def request(self) -> web.BaseRequest:
-        assert not isinstance(self.source, bytes), "handlers of plain requests need only `upload` and `stream`"
+        assert not isinstance(self.source, PlainBody), "handlers of plain requests need only `upload` and `stream`"
         return self.source
 
     @property

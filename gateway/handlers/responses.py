@@ -17,6 +17,7 @@ from aiohttp import HttpVersion, HttpVersion11, web
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.http_writer import _serialize_headers
 
+from gateway.coming import Coming, PlainBody
 from gateway.handlers.call import Call, Trace
 from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error, from_model, render_error
@@ -93,7 +94,7 @@ class Sent(Whole):
         """Its head, which has to leave now: from here on the response is committed."""
         _stamp_early(call, self)
         source = call.source
-        how = () if isinstance(source, bytes) else (source.version, source.keep_alive)
+        how = () if isinstance(source, PlainBody) else (source.version, source.keep_alive)
         head = _serialize_headers(self._complete(False, *how), self.headers)
         call.trace.stream = self
         return head
@@ -149,14 +150,16 @@ def shown_path(path: str) -> str:
     return path if _PLAIN_PATH.fullmatch(path) else quote(path, safe=_SHOWN, errors="surrogateescape")
 
 
-def close_if_unread(request: web.BaseRequest, trace: Trace, response: web.StreamResponse) -> None:
+def close_if_unread(source: web.BaseRequest | Coming, trace: Trace, response: web.StreamResponse) -> None:
     """A body that nobody will read must not be taken for the next request: read a short rest, else close."""
-    if request.method == "CONNECT":  # the parser ignores its length
+    if trace.method == "CONNECT":  # the parser ignores its length
         response.force_close()
-    if request.content.is_eof():
-        return
-    length = request.content_length
-    if trace.awaits_continue or length is None or length - trace.bytes_in > UNREAD_MAX:
+    length: int | None
+    if isinstance(source, Coming):
+        is_whole, length = not source.left, len(source.data) + source.left
+    else:
+        is_whole, length = source.content.is_eof(), source.content_length
+    if not is_whole and (trace.awaits_continue or length is None or length - trace.bytes_in > UNREAD_MAX):
         response.force_close()
 
 

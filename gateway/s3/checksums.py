@@ -1,7 +1,7 @@
 """Object checksums: CRC32, CRC32C, CRC64NVME, SHA1, SHA256. Values are base64 of the big-endian digest, as S3 shows.
 
-The CRCs of C libraries: `zlib` for CRC32 and `awscrt` for CRC32C and CRC64NVME, because Python has neither and in
-Python either would be a thousand times slower than the network. `awscrt` can also combine the CRCs of parts into
+The CRCs of C libraries: `awscrt` for CRC32C and CRC64NVME, which Python lacks, and `isal` for CRC32, the default of
+most SDKs, for which `zlib` and `awscrt` take several times as long. `awscrt` can also combine the CRCs of parts into
 the CRC of the whole, which FULL_OBJECT checksums of multipart uploads need.
 
 Not here: when to verify (`payload`). Invariant: a value that a client declared is either verified or refused.
@@ -12,11 +12,11 @@ from __future__ import annotations
 import base64
 import binascii
 import hashlib
-import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 
 from awscrt import checksums as crt
+from isal import isal_zlib
 
 from gateway.s3.errors import S3Error
 
@@ -70,7 +70,7 @@ class _Sha(Hasher):
 
 
 _NEW: Mapping[str, Callable[[], Hasher]] = {
-    "crc32": lambda: _Crc(zlib.crc32, 4),
+    "crc32": lambda: _Crc(isal_zlib.crc32, 4),
     "crc32c": lambda: _Crc(crt.crc32c, 4),
     "crc64nvme": lambda: _Crc(crt.crc64nvme, 8),
     "sha1": lambda: _Sha("sha1"),

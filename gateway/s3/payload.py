@@ -60,6 +60,7 @@ class Payload:
         self._stored_algorithm = algorithm
         self._checksum = checksums.hasher(algorithm) if algorithm else None
         self._sha256 = hashlib.sha256() if auth.mode is PayloadMode.HASHED else None
+        self._mode = auth.mode
         self._sha256_expected = auth.payload_sha256
         self._md5_expected: bytes | None = None
         if verify_md5:
@@ -104,6 +105,11 @@ class Payload:
     def is_framed(self) -> bool:
         """What is fed is more than the bytes of the object."""
         return self._decoder is not None
+
+    @property
+    def takes_sha(self) -> bool:
+        """Then `feed` is many times slower than with a CRC alone. It may run in any thread, one call at a time."""
+        return self._sha256 is not None or self._mode.signed or self._stored_algorithm in ("sha1", "sha256")
 
     @property
     def is_whole(self) -> bool:

@@ -19,7 +19,9 @@ class Filling(AsyncIterator[Buffer]):
 
     @abstractmethod
     async def fill(self, places: Sequence[memoryview]) -> None:
-        """All of them, one after the other. Raises what asking for a chunk would."""
+        """All of them, one after the other. Raises what asking for a chunk would.
+
+        It may go on reading them until the body has ended: they must not be written to again."""
 
 
 async def whole(body: AsyncIterator[Buffer], length: int) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import hashlib
 import random
+import threading
 import time
 from collections.abc import Iterator, Sequence
 
@@ -12,6 +13,8 @@ import pytest
 
 from gateway.handlers.bodies import INTAKE_BYTES_MIN
 from gateway.intake import Intake
+from gateway.s3.payload import Payload
+from objstore.engine.exact import ExactReader
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.wire import Wire
@@ -134,3 +137,47 @@ def test_a_body_that_stops_coming_times_out_and_a_slow_one_does_not(fills: list[
         assert wire.answer().status == 200
         begin(wire, "stuck", fills, 10)
         assert wire.answer().code == "RequestTimeout"
+
+
+@pytest.mark.parametrize("is_right", [True, False])
+def test_a_sha_that_takes_long_keeps_only_its_own_upload_waiting(
+    gateway: LocalGateway, fills: list[int], is_right: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    feed, stands, go_on = Payload.feed, threading.Event(), threading.Event()
+
+    def slow(payload: Payload, data: memoryview) -> list[memoryview]:
+        stands.set()
+        assert go_on.wait(20)
+        return feed(payload, data)
+
+    key = f"slow-{is_right}"
+    with connect(gateway) as wire, connect(gateway) as other:
+        monkeypatch.setattr(Payload, "feed", slow)
+        begin(wire, key, fills, digest=hashlib.sha256(BODY if is_right else b"").hexdigest())
+        wire.send(BODY)
+        assert stands.wait(20) and other.request("HEAD", f"/bucket/{key}").status == 404
+        go_on.set()
+        assert wire.answer().status == (200 if is_right else 400)
+        assert other.request("HEAD", f"/bucket/{key}").status == (200 if is_right else 404)
+
+
+def test_places_are_hashed_in_their_order(
+    gateway: LocalGateway, fills: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    feed, fill = Payload.feed, ExactReader.fill
+
+    def first_is_slow(payload: Payload, data: memoryview) -> list[memoryview]:
+        time.sleep(0.2 if data[:16] == BODY[:16] else 0)
+        return feed(payload, data)
+
+    async def in_windows(reader: ExactReader, places: Sequence[memoryview]) -> None:
+        (place,) = places
+        for at in range(0, len(place), 4 * INTAKE_BYTES_MIN):
+            await fill(reader, [place[at : at + 4 * INTAKE_BYTES_MIN]])
+
+    monkeypatch.setattr(Payload, "feed", first_is_slow)
+    monkeypatch.setattr(ExactReader, "fill", in_windows)
+    with connect(gateway) as wire:
+        begin(wire, "k", fills, digest=hashlib.sha256(BODY).hexdigest())
+        wire.send(BODY)
+        assert wire.answer().status == 200 and len(fills) == 3

@@ -186,7 +186,7 @@ def plain_requests() -> tuple[bytes, ...]:
 PIECES = (
     *(bytes([one]) for one in b"\0\t\n\r #%&+,/0:=?Aa\x7f\xe4"),
     *(b"", b"\r\n", b"\r\n\r\n", b"Signature=", b"&X-Amz-Signature=", b"&acl", b"&response-expires=1"),
-    b"?content-length=1",
+    *(b"?content-length=1", b"\r\nExpect: 100-continue"),
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
     *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
 )

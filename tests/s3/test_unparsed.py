@@ -146,15 +146,11 @@ def test_a_signature_is_of_one_method(rig: Rig) -> None:
     assert rig.ask(b"DELETE" + rig.request()[3:]).status == 403 and stored(rig) == b"one"
 
 
-@pytest.mark.parametrize("how", ["in two parts", "with the next", "long", "odd answer"])
+@pytest.mark.parametrize("how", ["with the next", "long", "odd answer"])
 def test_any_other_is_parsed(rig: Rig, how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     inner = write(rig, "DELETE")
     body = inner + bytes(BODY_BYTES_MAX if how == "long" else 0)
     request, parsed = write(rig, body=body), rig.parsed
-    if how == "in two parts":
-        rig.line.sendall(request.removesuffix(inner))
-        rig.let_gateway_read()
-        request = inner
     if how == "odd answer":
         monkeypatch.setattr(Whole, "render", lambda *_: None)
     assert rig.ask(request + (rig.request() if how == "with the next" else b"")).status == 200
@@ -272,13 +268,15 @@ def test_policies_believe_only_a_proxy_of_ours(rig: Rig, status: int, condition:
     assert rig.parsed == parsed
 
 
-@pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2", "list_object_versions", "head_bucket"])
+@pytest.mark.parametrize(
+    "operation", ["list_objects", "list_objects_v2", "list_object_versions", "head_bucket", "get_bucket_location"]
+)
 def test_lists_need_no_parser_and_are_authorised_all_the_same(rig: Rig, operation: str) -> None:
     method = "HEAD" if operation == "head_bucket" else "GET"
     request = rig.request(rig.s3.generate_presigned_url(operation, Params={"Bucket": "mine"}), method)
     parsed, before = rig.ask_handler(request), rig.parsed
     assert parsed.status == 200 and (rig.ask(request), rig.parsed) == (parsed, before)
-    set_policy(rig.s3, "Deny", Action="s3:List*", Resource="arn:aws:s3:::mine")
+    set_policy(rig.s3, "Deny", Action=["s3:List*", "s3:GetBucketLocation"], Resource="arn:aws:s3:::mine")
     assert rig.ask(request).status == 403
 
 
