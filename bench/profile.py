@@ -110,7 +110,7 @@ def _record(pid: int, to: Path, phase: Phase) -> subprocess.Popen[str]:
 
 def main(words: Sequence[str] | None = None) -> int:
     found = parser(__doc__, seconds=10.0)
-    found.add_argument("operation", choices=("put", "get", "head", "missing", "list", "folders", "delete"))
+    found.add_argument("operation", choices=("put", "multipart", "get", "head", "missing", "list", "folders", "delete"))
     found.add_argument("--size", type=parse_size, default=4096, help="of objects (default: 4KiB)")
     found.add_argument("--concurrency", type=int, default=16)
     found.add_argument("--nodes", type=int, default=8)

@@ -50,6 +50,7 @@ ROWS = (
     Row("put", MIB, 16),
     Row("get", MIB, 16, 256),
     Row("put", 64 * MIB, 4),
+    Row("multipart", 16 * MIB, 4),
     Row("get", 64 * MIB, 4, 8),
     Row("delete", 4 * KIB, 16, 1000),
 )

@@ -35,7 +35,7 @@ from statistics import median
 from urllib.parse import urlsplit
 
 from objstore.adapters.process import die_with_parent
-from objstore.bench.model import Endpoint, Measured, Phase
+from objstore.bench.model import WRITES, Endpoint, Measured, Phase
 from objstore.bench.presign import Signer
 from objstore.bench.processes import Workers
 from objstore.bench.report import title
@@ -75,7 +75,7 @@ async def sessions(servers: Sequence[Server]) -> AsyncIterator[list[Session]]:
 async def in_turn(turns: Sequence[tuple[Session, Phase]], rounds: int) -> list[list[Measured]]:
     """The rounds of each. A B C, C B A: what one leaves to be done in the background does not always meet the same."""
     for session, phase in turns:
-        if phase.operation != "put":
+        if phase.operation not in WRITES:
             await session.fill(phase, quiet)
     found: list[list[Measured]] = [[] for _ in turns]
     for number in range(rounds):

@@ -42,7 +42,7 @@ class Question(msgspec.Struct, gc=False):
     head: bytes
     pieces: Callable[[], Iterable[bytes | memoryview]] = tuple  # of the body
     sink: Sink | None = None
-    keep: bool = False  # the body of the answer; that of a refusal is kept in any case
+    keep: bool = False  # head and body of the answer; the body of a refusal is kept in any case
     bodyless: bool = False  # the answer to HEAD
 
 
@@ -51,6 +51,7 @@ class Answer(msgspec.Struct, gc=False):
     first_byte_s: float = 0.0  # since the request was sent
     size: int = 0  # bytes of the body
     body: bytearray = msgspec.field(default_factory=bytearray)  # if it was kept
+    head: bytes = b""  # likewise
 
 
 class Connection:
@@ -183,6 +184,8 @@ class Connection:
             if status == 100:
                 return self._take(data)
             answer = Answer(status, time.monotonic() - self.began)
+            if question.keep:
+                answer.head = found[0]
             self._sink = answer.body.extend if question.keep or status >= 300 else question.sink
             if not question.bodyless and status not in (204, 304):
                 if length:

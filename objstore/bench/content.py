@@ -21,10 +21,11 @@ class Content:
     def __init__(self, seed: int) -> None:
         self._pattern = memoryview(random.Random(seed).randbytes(PATTERN_BYTES))
 
-    def pieces(self, key: str, size: int, *, step: int = WRITE_BYTES) -> Iterator[memoryview]:
-        own = memoryview(xxhash.xxh3_128_digest(key.encode()))[:size]
+    def pieces(self, key: str, size: int, *, start: int = 0, step: int = WRITE_BYTES) -> Iterator[memoryview]:
+        """The bytes from `start` to below `size`: a longer object of that name begins with the shorter one."""
+        own = memoryview(xxhash.xxh3_128_digest(key.encode()))[start:size]
         yield own
-        at = len(own)
+        at = start + len(own)
         while at < size:
             place = at % PATTERN_BYTES
             piece = self._pattern[place : min(place + step, place + size - at, PATTERN_BYTES)]

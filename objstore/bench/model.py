@@ -10,7 +10,10 @@ import msgspec
 from objstore.model.formats import json_decoder
 
 FORMAT = 1
-OPERATIONS = ("put", "get", "range", "head", "missing", "list", "folders", "delete", "mixed", "degraded", "repair")
+OPERATIONS = (
+    "put", "multipart", "get", "range", "head", "missing", "list", "folders", "delete", "mixed", "degraded", "repair",
+)  # fmt: skip
+WRITES = ("put", "multipart")  # which need no objects, and leave theirs to later phases
 READS = ("get", "degraded", "repair")  # whose load are GETs of whole objects
 
 
@@ -34,7 +37,7 @@ class Endpoint(msgspec.Struct, frozen=True):
 class Phase(msgspec.Struct, frozen=True):
     """Some operations of one kind, as many at a time as there are connections. Degraded: GETs while nodes are dead;
     repair: what a dead node held is made again, and GETs go on at `rate`, if there is one. Missing: HEADs of keys that
-    are not there; folders: lists with a delimiter."""
+    are not there; folders: lists with a delimiter; multipart: whole uploads, each on one connection."""
 
     operation: str
     size: int  # of an object, in bytes

@@ -10,7 +10,6 @@ import asyncio
 import base64
 import hashlib
 import html
-import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,7 +21,8 @@ import msgspec
 from objstore.bench.connection import Answer, Connection, open_connection
 from objstore.bench.histogram import Histogram
 from objstore.bench.limits import Steal
-from objstore.bench.model import Done, Endpoint, Job, Mark, Measured, Phase, Quantiles, Second, Tick
+from objstore.bench.model import WRITES, Done, Endpoint, Job, Mark, Measured, Phase, Quantiles, Second, Tick
+from objstore.bench.multipart import texts_of
 from objstore.bench.presign import Signer
 from objstore.bench.processes import BEGIN_AFTER_S, Meter, Workers
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
@@ -32,7 +32,6 @@ FILL_BYTES = 256 << 20  # written for phases that read
 FILL_OBJECTS = (16, 5000)  # at least, at most
 FILL_CONNECTIONS = 16  # at least
 FILL_S = 24 * 3600.0
-_KEYS = re.compile(rb"<Key>([^<]*)</Key>")
 
 Progress = Callable[[Phase, float, Tick], None]  # (phase, seconds since its begin, all processes together)
 Act = Callable[[], Awaitable[str]]  # does something to the cluster, says what
@@ -101,7 +100,7 @@ class Session:
         self._workers.end_early()
 
     async def measure(self, phase: Phase, progress: Progress, happenings: Sequence[Happening] = ()) -> Measured:
-        if phase.operation != "put":
+        if phase.operation not in WRITES:
             await self.fill(phase, progress)
         if self.is_over:
             raise Ended("it was ended before the phase began")
@@ -154,7 +153,7 @@ class Session:
             for number in range(count)
         ]  # fmt: skip
         done = await self._workers.do(jobs, told)
-        if phase.operation == "put":
+        if phase.operation in WRITES:
             self._written[phase.size] = [one.written for one in done] + written[count:]
         return done
 
@@ -189,7 +188,7 @@ class Session:
     async def _remove_objects(self) -> None:
         while True:
             page = await self._ask("GET", "", (("list-type", "2"),))
-            keys = [html.unescape(key.decode()) for key in _KEYS.findall(bytes(page.body))]
+            keys = texts_of("Key", page)
             if page.status != 200 or not keys:
                 return
             named = "".join(f"<Object><Key>{html.escape(key)}</Key></Object>" for key in keys)
@@ -199,7 +198,20 @@ class Session:
             if answer.status != 200 or b"<Error>" in answer.body:
                 raise Unavailable(f"objects of the bucket {self.bucket} are left: {_problem(answer)}")
 
+    async def _abort_uploads(self) -> None:
+        """Those that failed or were cut off: some servers keep a bucket for them, others their parts without it."""
+        aborted: set[str] = set()
+        while True:
+            page = await self._ask("GET", "", (("uploads", ""),))
+            keys = dict(zip(texts_of("UploadId", page), texts_of("Key", page), strict=False))
+            if page.status != 200 or keys.keys() <= aborted:
+                return
+            for upload, key in keys.items():
+                await self._ask("DELETE", f"/{key}", (("uploadId", upload),))
+            aborted |= keys.keys()
+
     async def _remove(self) -> None:
+        await self._abort_uploads()
         await self._remove_objects()
         answer = await self._ask("DELETE", "")
         if answer.status not in (204, 200, 404):

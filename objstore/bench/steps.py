@@ -11,7 +11,8 @@ import xxhash
 
 from objstore.bench.connection import Answer, Question
 from objstore.bench.content import Content
-from objstore.bench.model import READS, Job
+from objstore.bench.model import READS, WRITES, Job
+from objstore.bench.multipart import Exchange, Upload, upload
 from objstore.bench.presign import Signer
 
 MIXED = {"get": 45, "head": 30, "put": 15, "delete": 10}  # of 100
@@ -34,6 +35,7 @@ class Request(Question, kw_only=True):
     refusal: int = 0  # the status that it is to get; 0: one of success
     size: int = 0  # bytes of an object that are sent
     hashed: xxhash.xxh3_128 | None = None  # what `sink` was given
+    upload: Upload | None = None  # of which it is one exchange
 
 
 class Steps:
@@ -73,7 +75,7 @@ class Steps:
     def next(self) -> Request | None:
         """None: there is nothing left."""
         operation = self._operation
-        if operation not in ("put", "delete", "mixed"):
+        if operation not in ("put", "multipart", "delete", "mixed"):
             place = math.floor(self._random.random() * self._objects)
             return self._same.get(place) or self._of_any(place)
         if operation == "mixed":
@@ -89,9 +91,18 @@ class Steps:
             number = self._new()
         return self._request(operation, number, key_of(self.job.process, number))
 
+    def goes_on(self, request: Request, answer: Answer) -> bool:
+        """Before `take`, of one with an `upload`. True: it has become the next exchange of that. Raises BadAnswer."""
+        assert request.upload is not None
+        try:
+            self._turn_into(request, request.upload.send(answer))
+        except StopIteration:
+            return False
+        return True
+
     def give_up(self, request: Request) -> None:
         """Instead of `take`: it has failed for good."""
-        if request.operation == "put":
+        if request.operation in WRITES:
             self._again.append(request.number)
         elif self._operation == "mixed":
             self._release(request)
@@ -100,7 +111,7 @@ class Steps:
         """A good answer: how many bytes of objects it moved."""
         if self._operation == "mixed":
             self._release(request)
-        if request.operation == "put":
+        if request.operation in WRITES:
             return request.size
         if request.operation in _LISTED:
             self.keys += answer.body.count(_LISTED[request.operation])
@@ -133,6 +144,9 @@ class Steps:
                     found.head = b"".join((found.head, *self._content.pieces(key, size)))
                 else:
                     found.pieces = partial(self._content.pieces, key, size)
+            case "multipart":
+                found.upload, found.size, found.keep = upload(size), size, True
+                self._turn_into(found, next(found.upload))
             case "get":
                 found.head = self._read("GET", key)
                 if self.phase.verify:
@@ -155,6 +169,12 @@ class Steps:
             case _:
                 found.head = self._head("DELETE", self._path(key))
         return found
+
+    def _turn_into(self, request: Request, exchange: Exchange) -> None:
+        method, query, document, span = exchange
+        length = b"Content-Length: %d\r\n" % (len(document) + len(span))
+        request.head = self._head(method, self._path(request.key), query, length) + document
+        request.pieces = partial(self._content.pieces, request.key, span.stop, start=span.start)
 
     def _list(self, *query: tuple[str, str]) -> bytes:
         return self._head(

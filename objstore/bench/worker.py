@@ -27,6 +27,7 @@ from types import FrameType
 from objstore.bench.connection import BUFFER_BYTES, Answer, Connection, open_connection
 from objstore.bench.histogram import Histogram
 from objstore.bench.model import Done, Job, Tick, decode_job, encode_line
+from objstore.bench.multipart import BadAnswer
 from objstore.bench.steps import Request, Steps
 
 TICK_S = 0.5
@@ -229,6 +230,15 @@ class Load:
     def _answered(self, line: _Line, request: Request, answer: Answer) -> None:
         if answer.status != request.refusal if request.refusal else answer.status >= 300:
             self._failed(line, f"{answer.status} {_code(answer)}", keeps=True)
+            return
+        try:
+            if request.upload is not None and self._steps.goes_on(request, answer):
+                line.again = False
+                self._ask(line, request)
+                return
+        except BadAnswer as error:
+            line.again = True  # the upload has ended
+            self._failed(line, f"{answer.status} {error}", keeps=True)
             return
         self._latencies_us.append((time.monotonic() - line.began) * 1e6)
         if request.operation in ("get", "range"):

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from unittest.mock import AsyncMock
 from urllib.parse import quote, urlsplit
 
 import boto3
@@ -15,12 +16,13 @@ import pytest
 from botocore.config import Config
 
 from objstore.bench.model import Endpoint, Measured, Phase
+from objstore.bench.multipart import PART_BYTES
 from objstore.bench.processes import Workers, with_children
 from objstore.bench.rebuild import Rebuilt, measure_repair
 from objstore.bench.report import notes
 from objstore.bench.session import Ended, Happening, Session
 from objstore.cli.main import main
-from objstore.model.errors import InvalidRequest
+from objstore.model.errors import InvalidPart, InvalidRequest
 from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway
 from tests.s3.memory_engine import MemoryEngine
 
@@ -230,3 +232,32 @@ def test_what_a_process_started_counts_as_its_own() -> None:
         assert {first, *others} < set(with_children([os.getpid()]))
         parent.stdin.write(b"\n")
         parent.stdin.close()
+
+
+@pytest.mark.parametrize("size", [0, PART_BYTES + 5])
+def test_what_was_uploaded_in_parts_is_read_by_the_next_phase(engine: MemoryEngine, url: str, size: int) -> None:
+    async def run() -> None:
+        async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
+            up = await session.measure(Phase("multipart", size, 2, 60.0, 0.0, objects=2), lambda *_: None)
+            assert (up.ops, up.bytes, up.errors) == (2, 2 * size, {})
+            assert (await engine.head_object(session.bucket, f"{size}/00/0000000/01")).etag.endswith(
+                "-2" if size else "-1"
+            )
+            down = await session.measure(Phase("get", size, 1, 0.4, 0.0, verify=True, prepared=2), lambda *_: None)
+            assert down.verified and not down.mismatches and not down.errors
+
+    asyncio.run(run())
+
+
+def test_uploads_that_failed_are_counted_and_aborted(
+    engine: MemoryEngine, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(engine, "complete_upload", AsyncMock(side_effect=InvalidPart("no")))
+    monkeypatch.setattr(engine, "abort_upload", aborts := AsyncMock(wraps=engine.abort_upload))
+
+    async def run() -> Measured:
+        async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
+            return await session.measure(Phase("multipart", 10, 2, 1.0, 0.0), lambda *_: None)
+
+    found = asyncio.run(run())
+    assert (found.ops, found.errors, buckets(url)) == (0, {"400 InvalidPart": aborts.await_count}, [])

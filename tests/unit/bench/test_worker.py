@@ -73,3 +73,10 @@ def test_half_an_answer_times_out_and_is_no_part_of_what_is_verified(monkeypatch
     done = load(PHASE, [(0, GOOD[:-10]), (0, GOOD)])
     assert (done.ops, done.retried, done.errors, done.verified, done.mismatches) == (1, 1, {}, 1, 0)
     assert done.longest_us >= 500_000
+
+
+def test_an_upload_whose_end_says_200_and_then_an_error_has_failed() -> None:
+    bodies = (b"<UploadId>u</UploadId>", b"", b" <Error><Code>InternalError</Code></Error>")
+    answers = [b'HTTP/1.1 200 OK\r\nEtag: "e"\r\nContent-Length: %d\r\n\r\n%b' % (len(body), body) for body in bodies]
+    done = load(Phase("multipart", 0, 1, 60.0, 0.0), [(0, answer) for answer in answers])
+    assert (done.ops, done.retried, done.errors) == (0, 0, {"200 InternalError": 1})
