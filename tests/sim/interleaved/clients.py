@@ -170,7 +170,7 @@ class Clients:
                 if attempt == 0 and not isinstance(error, NoSuchBucket):
                     return
             break
-        self.steps.append(Step("put", start, end, at, (number,), only_new=only_new, answer=answer))
+        self.steps.append(Step("put", start, end, at, (number,), only_new=only_new, answer=answer, failed_at=_now()))
 
     async def _repeat(self, at: int) -> None:
         """A request to complete an upload that comes once more when it is long done, and changes nothing."""
@@ -199,7 +199,7 @@ class Clients:
             if type(error) is not Conflict:  # what an append says to which something came in between
                 self.wrong.append(f"unexpected: {error!r} for {step}")
             return
-        self.steps.append(Step(start=start, end=end, answer=answer, **step))
+        self.steps.append(Step(start=start, end=end, answer=answer, failed_at=_now(), **step))
 
     async def _content(self, engine: Operations, key: str) -> Content:
         try:

@@ -2,11 +2,14 @@
 
 All keys are one object of the linearizability check: a rename changes two at once, and a bucket goes only when it is
 empty. What a key has is a tuple of numbers, one for each write that it consists of; None: there is no such object.
+
+One exception is known (objstore/ARCHITECTURE.md): a write that commits behind the deleter's look can be seen, is never
+acknowledged, and goes with the bucket.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Literal, TypeAlias
 
@@ -28,17 +31,19 @@ class Step:
     base: Content = None  # what was there when an append began
     only_new: bool = False
     answer: str = ""  # "" done | "missing" | "refused"
+    failed_at: float = -inf  # of a write without an end: when its client stopped waiting
+    takes_along: frozenset[tuple[int, Content]] = frozenset()  # of a drop: places, with what may still be there
 
     @property
     def reads(self) -> bool:
-        return self.kind in ("get", "drop") or bool(self.answer)
+        return (self.kind in ("get", "drop") and not self.takes_along) or bool(self.answer)
 
     def apply(self, state: object) -> tuple[bool, object]:
         assert isinstance(state, tuple)
         if self.kind == "get":
             return state[self.at] == self.value, state
         if self.kind == "drop":
-            return state == NOTHING, state
+            return all(has is None or (at, has) in self.takes_along for at, has in enumerate(state)), NOTHING
         would = self._answer(state)
         after = state if would else self._after(state)
         return self.end == inf or would == self.answer, after
@@ -63,3 +68,13 @@ class Step:
             case "rename":
                 after[self.at], after[self.to] = None, state[self.at]
         return tuple(after)
+
+
+def with_late_writes(steps: list[Step]) -> list[Step]:
+    """Each drop may take along the writes that were under way at the same time and failed."""
+    failed = [step for step in steps if step.kind in ("put", "append") and step.end == inf]
+
+    def late(drop: Step) -> frozenset[tuple[int, Content]]:
+        return frozenset((one.at, one.value) for one in failed if one.start <= drop.end and drop.start <= one.failed_at)
+
+    return [replace(step, takes_along=late(step)) if step.kind == "drop" else step for step in steps]

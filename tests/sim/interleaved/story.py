@@ -20,7 +20,7 @@ from tests.sim.cluster import SimClock, SimRandom
 from tests.sim.interleaved.clients import BUCKET, Clients
 from tests.sim.interleaved.collecting import Collector
 from tests.sim.interleaved.registers import DistantRegisters, LabelledBlobs
-from tests.sim.interleaved.steps import NOTHING, Step
+from tests.sim.interleaved.steps import NOTHING, Step, with_late_writes
 from tests.sim.linearize import check
 from tests.sim.loop import SimLoop, run
 
@@ -73,7 +73,7 @@ async def _story(seed: int) -> list[str]:
     await clients.look()
     await collector.round(orphans=True)
     await clients.look()
-    if not check(clients.steps, NOTHING):
+    if not (check(clients.steps, NOTHING) or check(with_late_writes(clients.steps), NOTHING)):  # the cheap one first
         shown = "\n  ".join(str(step) for step in sorted(clients.steps, key=lambda step: step.start))
         clients.wrong.append(f"no order of the steps explains what was answered:\n  {shown}")
     return clients.wrong
