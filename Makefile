@@ -1,7 +1,7 @@
 # make demo    one minute: a cluster, killed nodes, repair, every byte compared. Leaves nothing behind.
 # make test    formatting, lint, types, all tests but the long ones.
 # make clients the libraries of S3 clients that tests run, into build/clients; make test does it.
-# make prove   the long search for what tests miss (fifty minutes): simulated clusters, register schedules,
+# make prove   the long search for what tests miss (an hour or more): simulated clusters, register schedules,
 #              planted bugs that must be found, chaos on real processes. Each failure prints how to replay it.
 # All need Python 3.11 or newer and nothing else; packages come from wherever pip is configured to look.
 

@@ -8,9 +8,9 @@ from collections.abc import Generator
 from typing import NamedTuple
 
 from objstore.bench.connection import Answer
+from objstore.model.limits import MIB, PARTS_MAX
 
-PART_BYTES = 8 << 20  # as the AWS CLI and boto3 cut
-PARTS_MAX = 10_000
+PART_BYTES = 8 * MIB  # as the AWS CLI and boto3 cut
 _ETAG = re.compile(rb"\r\netag:[ \t]*([^\r]+)", re.IGNORECASE)
 
 
