@@ -2,7 +2,7 @@
 
 The endpoint is a gateway over the memory engine, unless OBJSTORE_TEST_S3="url access_key secret_key" names a
 running one: then the same tests judge a real cluster. Tests that need a gateway of their own (short time-outs,
-an engine that fails) make one with `local_gateway`.
+an engine that fails) make one with `local_gateway`, and are left out then.
 """
 
 from __future__ import annotations
@@ -39,6 +39,11 @@ def make_client(endpoint: Endpoint, *, verify: str | bool = True, **config: Any)
         verify=verify,
         config=Config(**options),
     )
+
+
+def pytest_runtest_setup(item: pytest.Function) -> None:
+    if os.environ.get("OBJSTORE_TEST_S3") and "s3_endpoint" not in item.fixturenames:
+        pytest.skip("does not ask the endpoint of OBJSTORE_TEST_S3")
 
 
 @pytest.fixture(scope="session")

@@ -21,6 +21,7 @@ from objstore.ports import Buffer
 from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, LocalGateway, local_gateway, self_signed
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.test_service import connect, serving
+from tests.s3.test_unparsed import eventually
 
 DATA = random.Random(1).randbytes(12 * MIB + 7)  # more than sockets hold
 FROZEN, PLAIN = [(4 * MIB, True)], [(3 * MIB, False)]
@@ -57,8 +58,9 @@ def test_through_a_socket_that_is_full_all_the_time(pieces: Any, monkeypatch: py
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 128 << 10)
         wire.request("PUT", "/bucket/k", DATA)
         wire.send(2 * wire.head("GET", "/bucket/k", {})[0])
+        assert eventually(lambda: 0 in taken)  # a client that is quick enough would never let it fill
         assert [wire.answer().body == DATA for _ in range(2)] == [True, True]
-    assert 0 in taken and sum(taken) > MIB
+    assert sum(taken) > MIB
 
 
 def test_nothing_goes_past_tls(tmp_path: Path) -> None:

@@ -98,6 +98,7 @@ def test_answer_and_log_are_those_of_a_request_that_was_parsed(
     rig: Rig, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     def seen(heard: Heard) -> tuple[object, ...]:
+        assert eventually(lambda: not rig.gateway.running.traffic.in_flight)  # a download is logged after its last byte
         line = vars(caplog.records[-1])
         assert line["request_id"] == rig.ids[-1]
         fields = ("msg", "remote", "access_key", "operation", "status", "error", "bytes_in", "bytes_out")
