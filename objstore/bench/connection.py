@@ -22,7 +22,7 @@ Sink = Callable[[memoryview], None]
 BUFFER_BYTES = 256 * 1024  # stays in the cache of a core
 HEAD_BYTES_MAX = 64 * 1024
 CONNECT_TIMEOUT_S = 10.0
-TURNS = 16  # reads in a row of one connection, while others wait
+TURNS = 16  # reads or writes in a row of one connection, while others wait
 _WAITS = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 # The whole head in one call, with all that says where the answer ends. Atomic: it fails fast on half a head.
 _HEAD = re.compile(
@@ -104,10 +104,12 @@ class Connection:
         if sock is None:
             raise ConnectionResetError("the connection is closed")
         try:
-            while out := self._out:
-                sent = sock.send(out)
+            for _ in range(TURNS):
+                sent = sock.send(out := self._out)
                 self._out = memoryview(out)[sent:] if sent < len(out) else next(self._pieces, b"")
-            return True
+                if not self._out:
+                    return True
+            return False
         except _WAITS:
             return False
         except OSError:

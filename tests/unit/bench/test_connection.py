@@ -158,6 +158,16 @@ def test_a_body_that_the_server_takes_slowly_is_sent_whole_and_a_refusal_of_it_e
     asyncio.run(run())
 
 
+def test_a_refusal_is_heard_of_a_server_that_takes_all_as_fast_as_it_comes() -> None:
+    ours, theirs = socket.socketpair()
+    ours.setblocking(False)
+    with closing(Connection(ours)) as connection, theirs:
+        theirs.sendall(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+        body = (theirs.recv(100) for _ in range(1000))
+        assert connection.ask(b"PUT\r\n\r\n", body).status == 403
+        assert next(body, None) is not None
+
+
 def test_a_connection_that_is_closed_says_so() -> None:
     connection = Connection(socket.socket())
     assert connection.is_open
