@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final, TypeAlias
 
-from gateway.intake import BYTES_PER_S_MIN
+from gateway.intake import patience
 
 BYTES_MAX: Final = 128 << 10
 
@@ -39,8 +39,7 @@ class Coming:
         self._wake()
 
     async def wait(self, idle_s: float) -> None:
-        """Until it is whole. ConnectionError. TimeoutError: every wait takes from the patience, every byte gives a
-        little back."""
+        """Until it is whole. ConnectionError. TimeoutError: see `patience`."""
         loop, patience_s = asyncio.get_running_loop(), idle_s
         while left := self.left:
             if self._is_lost:
@@ -53,7 +52,7 @@ class Coming:
                 timer.cancel()
             if self.left == left and not self._is_lost:
                 raise TimeoutError
-            patience_s = min(deadline - loop.time() + (left - self.left) / BYTES_PER_S_MIN, idle_s)
+            patience_s = patience(deadline - loop.time(), left - self.left, idle_s)
 
     def _wake(self) -> None:
         if self._woken is not None and not self._woken.done():

@@ -23,6 +23,11 @@ BYTES_PER_S_MIN: Final = 256  # of a body, while the gateway waits for it: a byt
 _DROPPED_BYTES: Final = 64 << 10  # at a time
 
 
+def patience(left_s: float, received: int, idle_s: float) -> float:
+    """How long a body may stand still from now on. Every wait takes from that, every byte gives a little back."""
+    return min(left_s + received / BYTES_PER_S_MIN, idle_s)
+
+
 class Lender(web.RequestHandler):
     """A connection that lends its socket. Subclasses count in `_left` what is still to come of the last request."""
 
@@ -83,8 +88,7 @@ class Intake(asyncio.BufferedProtocol):
         self._timer: asyncio.TimerHandle | None = None
 
     async def fill(self, places: Sequence[memoryview]) -> None:
-        """With the next bytes; `left` at most. ConnectionError. TimeoutError: every wait takes from the patience, every
-        byte gives a little back."""
+        """With the next bytes; `left` at most. ConnectionError. TimeoutError: see `patience`."""
         assert 0 < sum(map(len, places)) <= self.left and not self._places
         if self._transport.is_closing():
             raise ConnectionResetError
@@ -135,7 +139,8 @@ class Intake(asyncio.BufferedProtocol):
                 self._rest()
                 self._loop.call_soon(self._ended)  # the loop is not through with this protocol yet
             return
-        self._deadline = min(self._deadline + nbytes / BYTES_PER_S_MIN, self._loop.time() + self._idle_s)
+        now = self._loop.time()
+        self._deadline = now + patience(self._deadline - now, nbytes, self._idle_s)
         place = self._places.pop()
         if nbytes < len(place):
             self._places.append(place[nbytes:])

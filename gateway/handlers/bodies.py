@@ -14,7 +14,7 @@ from aiohttp import StreamReader, web
 
 from gateway.coming import Coming, PlainBody
 from gateway.handlers.call import Call, Trace
-from gateway.intake import BYTES_PER_S_MIN, Intake, Lender
+from gateway.intake import Intake, Lender, patience
 from gateway.s3.errors import S3Error
 from gateway.s3.payload import Payload, read_small_body
 from gateway.settings import GatewaySettings
@@ -178,13 +178,13 @@ def received(call: Call) -> AsyncGenerator[bytes, None]:
 async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySettings) -> AsyncGenerator[bytes, None]:
     """Network buffers as they come. Waiting for too long, or a lost connection, is an S3Error.
 
-    Every wait takes from `patience`, every byte gives a little back. What the engine takes to write does not count.
+    What the engine takes to write does not count against the `patience`.
     """
     content = request.content
     content.set_read_chunk_size(BUFFER_BYTES // 2)
     read = _first_buffer if request.content_length else type(content).readany  # HTTP chunks may be tiny
     now = settings.clock.monotonic
-    patience = settings.body_idle_s
+    patience_s = settings.body_idle_s
     _tell_to_continue(request.transport, trace)
     while True:
         try:
@@ -192,9 +192,9 @@ async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySett
                 data = await read(content)  # does not wait: a timer would be wasted
             else:
                 began = now()
-                async with asyncio.timeout(patience):
+                async with asyncio.timeout(patience_s):
                     data = await read(content)
-                patience = min(patience - (now() - began) + len(data) / BYTES_PER_S_MIN, settings.body_idle_s)
+                patience_s = patience(patience_s - (now() - began), len(data), settings.body_idle_s)
         except TimeoutError:
             raise S3Error("RequestTimeout") from None
         except (ConnectionError, web.RequestPayloadError, web.PayloadAccessError) as error:
