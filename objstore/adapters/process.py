@@ -13,7 +13,8 @@ from pathlib import Path
 _PR_SET_PDEATHSIG = 1
 _MADV_COLLAPSE = 25  # Linux 6.1
 _HUGE_PAGE = 2 << 20
-_CONTAINER_LIMITS = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
+_OWN_GROUPS, _GROUPS = Path("/proc/self/cgroup"), Path("/sys/fs/cgroup")
+_MEMORY_LIMITS = {"": "memory.max", "memory": "memory.limit_in_bytes"}  # by controller; version 2 names none
 
 
 def die_with_parent(parent: int = 0) -> bool:
@@ -48,13 +49,14 @@ def starved_s(pid: int) -> float:
 
 
 def memory_bytes() -> int:
-    """Of the machine, or of the container that this process is in (control groups, either version)."""
+    """Of the machine, or less where a control group around this process says so: a container, a unit of systemd."""
     found = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    for limit in _CONTAINER_LIMITS:
-        try:
-            found = min(found, int(limit.read_text()))
-        except (OSError, ValueError):  # there is none, or it says "max"
-            continue
+    for line in _OWN_GROUPS.read_text().splitlines() if os.access(_OWN_GROUPS, os.R_OK) else ():
+        _, controller, path = line.split(":", 2)
+        own = Path(path.lstrip("/"))
+        for group in (own, *own.parents) if controller in _MEMORY_LIMITS else ():
+            with contextlib.suppress(OSError, ValueError):  # it is not to be seen from here, or says "max"
+                found = min(found, int((_GROUPS / controller / group / _MEMORY_LIMITS[controller]).read_text()))
     return found
 
 

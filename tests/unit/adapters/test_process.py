@@ -5,6 +5,7 @@ from __future__ import annotations
 import mmap
 import random
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -57,3 +58,24 @@ def test_a_span_is_cut_to_whole_pages() -> None:
     assert process._span("1ff000-a00001 rw-p") == (0x200000, 0xA00000)
     begin, end = process._span("201000-3ff000 rw-p")
     assert begin >= end
+
+
+@pytest.mark.parametrize(
+    ("own", "limits"),
+    [
+        ("0::/", {"memory.max": 5000}),
+        ("0::/slice/unit", {"slice/unit/memory.max": 5000, "slice/memory.max": 6000, "other/memory.max": 1}),
+        ("0::/slice/unit", {"slice/unit/memory.max": "max", "slice/memory.max": 5000}),
+        ("5:cpu,cpuacct:/\n4:memory:/docker/a:b", {"memory/memory.limit_in_bytes": 5000}),
+    ],
+)
+def test_its_memory_is_the_least_that_a_group_around_it_allows(
+    own: str, limits: dict[str, object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(process, "_OWN_GROUPS", tmp_path / "own")
+    monkeypatch.setattr(process, "_GROUPS", tmp_path)
+    assert process.memory_bytes() > MIB
+    for name, text in {"own": own, **limits}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    assert process.memory_bytes() == 5000
