@@ -6,7 +6,7 @@ Nothing is refused here: whatever is not plain, or not in order, takes the way o
 same functions.
 
 Requests that one client has signed in one second often differ only in path, signature and id of the call. All else,
-their *form*, is read once.
+their *form*, is read once. Without the time of signing it is their *gist*, which stays the same from second to second.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from gateway.s3.sigv4 import (
     is_anonymous,
     read_claim,
 )
-from gateway.s3.target import Query, Target, effective_headers, parse_target
+from gateway.s3.target import SIGNATURE, Query, Target, effective_headers, parse_target
 from gateway.settings import GatewaySettings
 
 OPERATIONS: Final = (
@@ -45,7 +45,7 @@ OPERATIONS: Final = (
     Operation.LIST_OBJECTS, Operation.LIST_OBJECTS_V2, Operation.LIST_OBJECT_VERSIONS, Operation.HEAD_BUCKET,
     Operation.GET_BUCKET_LOCATION,
 )  # fmt: skip
-FORMS_MAX: Final = 1024  # some 3 KB each, 25 at most
+FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
 CALL_ID: Final = "amz-sdk-invocation-id"  # SDKs number their calls, and some sign the number
 
 _PARTS: Final = re.compile(r"(GET|HEAD|PUT|DELETE) (/[!$->@-~]*)")  # no space, '"', '#' or '?' in the path
@@ -55,6 +55,8 @@ _GAP: Final = "-"  # in its place
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
 _SIGNATURE_CHARS: Final = 64
+_OF_THE_MOMENT: Final = frozenset(("X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", SIGNATURE))  # parameters,
+_HEADERS_OF_THE_MOMENT: Final = frozenset(("authorization", "date", "x-amz-date"))  # that only authentication reads
 _LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
 _NOT_PLAIN: Final = frozenset(("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1", ORIGIN, TOKEN))
 
@@ -68,6 +70,7 @@ class Reading(msgspec.Struct, frozen=True, gc=False):
     auth: Auth
     caller: Caller
     operation: Operation
+    gist: str = ""  # of a plain read
 
 
 class _Form(msgspec.Struct, frozen=True):
@@ -76,6 +79,7 @@ class _Form(msgspec.Struct, frozen=True):
     all_headers: dict[str, str]
     operations: dict[bool, Operation]  # as far as it was asked: whether the path names a key
     claim: Claim | None  # None: not signed
+    gist: str
 
 
 class PlainRequests:
@@ -135,7 +139,7 @@ class PlainRequests:
             if len(self._forms) >= FORMS_MAX:
                 self._forms.clear()
             self._forms[name] = form
-        return Reading(method, target, form.all_headers, auth, caller, operation)
+        return Reading(method, target, form.all_headers, auth, caller, operation, form.gist)
 
 
 def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
@@ -154,7 +158,14 @@ def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     if rest.count(_SIGNED) != (claim is not None) or (claim is not None and claim.signature != signature):
         return None
     check_expected_owner(all_headers)
-    return _Form(query, headers, all_headers, {}, claim)
+    gist = _gist(method, query, headers, claim) if method in ("GET", "HEAD") else ""
+    return _Form(query, headers, all_headers, {}, claim, gist)
+
+
+def _gist(method: str, query: Query, headers: Mapping[str, str], claim: Claim | None) -> str:
+    parameters = [pair for pair in query.pairs if pair[0] not in _OF_THE_MOMENT]
+    fields = [pair for pair in headers.items() if pair[0] not in _HEADERS_OF_THE_MOMENT]
+    return msgspec.json.encode((method, claim and claim.credential.access_key, parameters, fields)).decode()
 
 
 def _headers(method: str, block: str) -> dict[str, str] | None:

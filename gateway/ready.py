@@ -1,6 +1,7 @@
 """Ready answers: a plain read (`gateway.plain`) of which one register tells all, headers or a small object, is answered
 without parser and handler. Where boards vouch for the register that is done in the turn of the loop in which it came,
-and the answer to a URL that comes again, byte for byte, is kept.
+and the answer to what comes again is kept: under its very bytes, which then need not be read, or under gist and path
+where it is signed anew each time, as by SDKs.
 
 INV-30: a ready answer is the one that the handler would make now. It is made by the same functions, and follows from
 the request, from who is behind its key, from bucket and object, and from circumstances. The first is the name under
@@ -98,7 +99,8 @@ class ReadyAnswers:
         self._engine = engine
         self._settings = settings
         self._comers = Comers()
-        self._answers: OrderedDict[bytes, _Kept] = OrderedDict()  # the oldest first
+        self._gists = Comers()
+        self._answers: OrderedDict[bytes | str, _Kept] = OrderedDict()  # the oldest first
         self._bytes = 0
         self._turnover = Turnover()
 
@@ -128,6 +130,14 @@ class ReadyAnswers:
         bucket, key, version_id = asked.target.bucket, asked.target.key, asked.target.query.get("versionId")
         if bucket is None or key is None:
             return None
+        name = asked.gist + asked.target.path
+        if (kept := self._answers.get(name)) is not None:
+            if kept.answer.caller is asked.caller and self._engine.is_unchanged(kept.watch):
+                kept.used_ms = now_ms
+                if self._came_before(request, asked):
+                    self._keep(request, msgspec.structs.replace(kept.answer, auth=asked.auth), kept.watch, now_ms)
+                return kept.answer
+            self._drop(name)
         watched = self._engine.watch(bucket, key, version_id)
         if watched is None:
             known = self._engine.peek_bucket(bucket) if may_wait else None
@@ -144,9 +154,14 @@ class ReadyAnswers:
             found: asyncio.Future[ObjectInfo] = asyncio.get_running_loop().create_future()
             found.set_result(info)
             return Looking(watch.bucket, found)
-        if (asked.auth.presigned or asked.caller is NOBODY) and self._comers.came_before(xxh3_64_intdigest(request)):
+        if self._came_before(request, asked):
             self._keep(request, answer, watch, now_ms)
+        elif self._gists.came_before(xxh3_64_intdigest(name.encode())):
+            self._keep(name, answer, watch, now_ms)
         return answer
+
+    def _came_before(self, request: bytes, asked: Reading) -> bool:
+        return (asked.auth.presigned or asked.caller is NOBODY) and self._comers.came_before(xxh3_64_intdigest(request))
 
     def of(self, asked: Reading, bucket: BucketInfo, info: ObjectInfo) -> Answer | None:
         """To a read that is allowed. None: it has to be handled."""
@@ -182,12 +197,12 @@ class ReadyAnswers:
             asked.method, shown_path(asked.target.path), 404, 0, from_model(missing),
         )  # fmt: skip
 
-    def _keep(self, request: bytes, answer: Answer, watch: Watch, now_ms: int) -> None:
-        weight = len(request) + len(answer.head) + len(answer.body) + len(answer.path) + watch.weight + _OBJECTS_BYTES
-        room = max(BYTES_MAX, self._settings.cache_bytes // 4)
+    def _keep(self, name: bytes | str, answer: Answer, watch: Watch, now_ms: int) -> None:
+        weight = len(name) + len(answer.head) + len(answer.body) + len(answer.path) + watch.weight + _OBJECTS_BYTES
+        room = max(BYTES_MAX, self._settings.room_bytes)
         if self._bytes + weight > room and not self._has_unused(now_ms) and not self._turnover.admits():
             return
-        self._answers[request] = _Kept(answer, watch, weight, now_ms)
+        self._answers[name] = _Kept(answer, watch, weight, now_ms)
         self._bytes += weight
         while self._bytes > room:
             self._drop(next(iter(self._answers)))
@@ -197,8 +212,8 @@ class ReadyAnswers:
         oldest = next(iter(self._answers.values()), None)
         return oldest is None or now_ms - oldest.used_ms >= UNUSED_MS
 
-    def _drop(self, request: bytes) -> None:
-        self._bytes -= self._answers.pop(request).weight
+    def _drop(self, name: bytes | str) -> None:
+        self._bytes -= self._answers.pop(name).weight
 
 
 def _may_read(asked: Reading, bucket: BucketInfo, acl: str) -> bool:

@@ -26,7 +26,7 @@ class GatewaySettings:
     lifecycle_day_ms: int = DAY_MS  # of rules that count in days
     domain: str | None = None  # for virtual-host addressing: bucket.domain
     proxies: Sequence[str] = ()  # whose word counts about who asks; see `gateway.proxies`
-    cache_bytes: int = 0  # a quarter as much is for `gateway.ready`, if that is more than it has anyway
+    room_bytes: int = 0  # for `gateway.ready`, if that is more than it has anyway
     requests_max: int = 1024  # in flight; beyond it a request is answered 503 SlowDown at once
     default_checksum: str | None = "crc64nvme"  # computed and stored when a client names none, as AWS does
     deletes_at_once: int = 32  # of one DeleteObjects request

@@ -266,12 +266,11 @@ async def gateway(context: Context) -> AsyncIterator[str]:
         usage = UsageReader(link.coordinator, context.clock)
         stack.push_async_callback(usage.close)
         count = section.workers or workers_of_this_machine()
-        cache_bytes = cache_of_each(section.cache, count)
+        cache_bytes, room_bytes = cache_of_each(section.cache, count)
         peers = Peers(directory, link.transport, context.clock)
         boards = stack.enter_context(closing(LocalBoards(board.FORMAT))) if IS_POSSIBLE else None
-        engine = Engine(
-            peers, context.clock, context.random, usage, cache_bytes, boards, partial(starved_s, os.getpid())
-        )
+        starved = partial(starved_s, os.getpid())
+        engine = Engine(peers, context.clock, context.random, usage, cache_bytes, boards, starved, room_bytes)
         stack.push_async_callback(engine.close)
         sender = deliver_from(stack, engine, context.config, context.clock)
         read_through(stack, engine, context.config, context.clock, context.random)
@@ -286,7 +285,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
             lifecycle_day_ms=round(1000 * context.config.lifecycle.day_s),
             domain=section.domain or None,
             proxies=section.proxies,
-            cache_bytes=cache_bytes,
+            room_bytes=room_bytes,
             metrics=None if context.config.metrics.gateway == "off" else context.exporter.text,
             metrics_token="" if context.config.metrics.gateway == "open" else token_of(context.config),
         )

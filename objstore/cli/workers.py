@@ -17,6 +17,7 @@ from pathlib import Path
 
 from objstore.adapters.handover import Line, pair
 from objstore.adapters.process import memory_bytes
+from objstore.model.limits import GIB
 
 log = logging.getLogger(__name__)
 
@@ -32,9 +33,11 @@ def workers_of_this_machine() -> int:
     return max(1, min(USUAL_MAX, cores // 2))
 
 
-def cache_of_each(cache: int, workers: int) -> int:
-    """Bytes that each worker may keep of what it read."""
-    return min(cache, memory_bytes() // 8) // workers
+def cache_of_each(cache: int, workers: int) -> tuple[int, int]:
+    """Bytes that each worker may keep: of data, and of each of registers, lists and answers. The second grows more
+    slowly, as it is never given back, and the death of a node has all registers looked through."""
+    cache = min(cache, memory_bytes() // 8)
+    return cache // workers, max(min(cache, GIB) // 4, cache // 16) // workers
 
 
 class Workers:

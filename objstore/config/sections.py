@@ -114,7 +114,7 @@ class GatewaySection:
     advertise: str = _key("", OPTIONAL_ADDRESS)  # "" = where it listens, by the machine's address if everywhere
     region: str = _key("us-east-1", NAME)
     workers: int = _key(0, count(0, 64))  # 0: by the number of cores
-    cache: int = _key(limits.GIB, SIZE_OR_OFF)
+    cache: int = _key(4 * limits.GIB, SIZE_OR_OFF)
     domain: str = _key("", DOMAIN)
     proxies: tuple[str, ...] = _key((), NETWORKS)
     stop_notice_s: float = _key(5.0, seconds(0.0))

@@ -9,10 +9,14 @@ whatever is kept: then a batch is kept after more reads, the larger it is, and e
 which lets in first what is read most and spreads the cost. Only what nobody has read for `KEEP_S` gives way, so some of
 it stays and is found while the rest passes by. While there is room it stays for `REST_S`, as readers that pause would
 pay for that memory again; after that a gateway that rests holds nothing.
+
+The read that brings a large batch in waits for its copy, which a thread makes, and is then sent from it. So a cache
+fills with all cores, and other requests go on meanwhile.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -25,6 +29,7 @@ from objstore.ports import Buffer
 KEEP_S = 10.0
 REST_S = 60.0
 CROWDED_BYTES = 256 << 10  # for each so many that a batch has, it may take one more read
+THREAD_BYTES_MIN = 2 << 20  # of a batch that is copied in a thread: new memory can take milliseconds for each MiB
 _ENTRY_BYTES = 512  # of the objects that name and hold them
 _BUFFER_BYTES = 256  # ... besides each buffer
 
@@ -58,10 +63,25 @@ class BlobCache:
         self._held.move_to_end(batch)
         return held.buffers or None
 
-    def add(self, batch: Batch, buffers: Sequence[Buffer], now: float) -> None:
-        """They were just read; nobody may write to them any more. Kept if it is time, and there is room."""
+    async def add(self, batch: Batch, buffers: Sequence[Buffer], now: float) -> Sequence[Buffer]:
+        """They were just read; nobody may write to them any more. Returns the same bytes: as they are kept, if so."""
         length = sum(map(len, buffers))
-        size = length + len(buffers) * _BUFFER_BYTES
+        held = self._admitted(batch, length, length + len(buffers) * _BUFFER_BYTES, now)
+        if held is None:
+            return buffers
+        held.buffers = buffers  # for who asks meanwhile
+        try:
+            if length < THREAD_BYTES_MIN:
+                held.buffers = freeze(buffers)
+            else:
+                held.buffers = await asyncio.get_running_loop().run_in_executor(None, freeze, buffers)
+        finally:
+            if held.buffers is buffers and self._held.get(batch) is held:  # given up: reads need these buffers again
+                self._drop(batch)
+        return held.buffers
+
+    def _admitted(self, batch: Batch, length: int, size: int, now: float) -> _Held | None:
+        """Notes the read. If it is time to keep the batch, and there is room, that is taken."""
         if max(self._wanted, self.bytes + size) > self._bytes_max:
             self.let_go(now)
         held = self._held.get(batch)
@@ -70,21 +90,25 @@ class BlobCache:
                 self._held[batch] = _Held(length, now)
                 self._wanted += length
                 self.bytes += _ENTRY_BYTES
-            return
+            return None
         held.misses += 1
         blob, segment, _ = batch
         is_due = self._wanted <= self._bytes_max or held.misses > (blob[-1] + segment) % max(1, length // CROWDED_BYTES)
-        if is_due and not held.buffers and self.bytes + size <= self._bytes_max:
-            held.buffers = freeze(buffers)
-            held.size += size
-            self.bytes += size
+        if not is_due or held.buffers or self.bytes + size > self._bytes_max:
+            return None
+        held.size += size
+        self.bytes += size
+        return held
 
     def let_go(self, now: float, unread_s: float = KEEP_S) -> None:
         """Of what nobody has read for so long."""
         while self._held and now - next(iter(self._held.values())).read_at >= unread_s:
-            _, held = self._held.popitem(last=False)
-            self._wanted -= held.length
-            self.bytes -= held.size
+            self._drop(next(iter(self._held)))
+
+    def _drop(self, batch: Batch) -> None:
+        held = self._held.pop(batch)
+        self._wanted -= held.length
+        self.bytes -= held.size
 
 
 def cut(buffers: Sequence[Buffer], offset: int, length: int) -> Iterator[Buffer]:

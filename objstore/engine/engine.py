@@ -110,15 +110,15 @@ class Engine(Operations):
         cache_bytes: int = 0,
         boards: Boards | None = None,
         starved_s: Starved = never_starved,
+        room_bytes: int = 0,
     ) -> None:
-        """`cache_bytes`: so much of the data that was read lately is kept in memory, and a quarter as much of each,
-        registers and lists."""
+        """`cache_bytes`: so much of the data that was read lately is kept in memory. `room_bytes`: see `Registers`."""
         self.peers = peers
         self._reader = BlobReader(peers, cache_bytes)
         self.sources = self._reader.sources
         self._writer = BlobWriter(peers, starved_s)
         registers = Registers(
-            peers, clock, random, copying=True, boards=boards, room_bytes=cache_bytes // 4, starved_s=starved_s
+            peers, clock, random, copying=True, boards=boards, room_bytes=room_bytes, starved_s=starved_s
         )
         super().__init__(registers, self._writer, self._reader, clock, random, usage)
         self._reachability = Reachability(peers, clock)

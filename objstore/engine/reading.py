@@ -127,14 +127,17 @@ class BlobReader:
         now = loop.time()
         if end - start >= batch_bytes:
             self._in_time = int((end - start) * WIDE_S / max(now - began, _LEAST_S))
-        for at in range(start + -start % batch_bytes, end, batch_bytes):
-            size = min(batch_bytes, source.shape.length - at)
-            if at + size <= end:
-                batch = buffers if size == end - start else list(cut(buffers, at - start, size))
-                self._cache.add((source.ref.id, source.segment, at // batch_bytes), batch, now)
+        found: list[Buffer] = []
+        for begin in range(start - start % batch_bytes, end, batch_bytes):
+            at, stop = max(start, begin), min(end, begin + batch_bytes)
+            some = buffers if stop - at == end - start else list(cut(buffers, at - start, stop - at))
+            if stop - at == min(batch_bytes, source.shape.length - begin):
+                found += await self._cache.add((source.ref.id, source.segment, at // batch_bytes), some, now)
+            else:
+                found += some
         if self._cache.bytes and self._emptying is None:
             self._emptying = loop.call_later(KEEP_S, self._empty)
-        return buffers
+        return found
 
     def _empty(self) -> None:
         loop = asyncio.get_running_loop()

@@ -368,13 +368,15 @@ def test_a_user_who_loses_a_right_loses_it_here(rig: Rig, is_read_anew: bool) ->
     asyncio.run(elsewhere.create_user("eve"))
     asyncio.run(elsewhere.attach("eve", "readonly"))
     key, secret = asyncio.run(elsewhere.create_key("eve"))
-    request = rig.request(signed(rig.world.client(key.id, secret)))
-    assert rig.becomes_ready(request)
+    sign = rig.world.client(key.id, secret).generate_presigned_url
+    *earlier, request, new = (rig.request(sign("get_object", X, seconds)) for seconds in range(600, 606))
+    assert all(map(rig.becomes_ready, [*earlier, request, request]))
     asyncio.run(elsewhere.detach("eve", "readonly"))
     rig.world.clock.ahead_s = 3
     if is_read_anew:
         asyncio.run(rig.world.identities.find(key.id))
-    assert rig.ask(request).status == 403
+        rig.s3.head_bucket(Bucket="mine")
+    assert [rig.ask(one).status for one in (new, request)] == [403, 403]
 
 
 def test_what_is_public_is_ready_unless_that_depends_on_circumstances(rig: Rig) -> None:
@@ -463,7 +465,7 @@ def test_what_is_noted_of_requests_that_came_once_is_bounded(rig: Rig, monkeypat
     assert 0 < len(rig.gateway.running._server.gateway._ready._comers._seen) <= 5
 
 
-@pytest.mark.parametrize(("rig", "least"), [({}, 10_000), ({"cache_bytes": 40_000}, 1)], indirect=["rig"])
+@pytest.mark.parametrize(("rig", "least"), [({}, 10_000), ({"room_bytes": 10_000}, 1)], indirect=["rig"])
 def test_only_what_comes_again_takes_room_and_no_more_than_there_is(
     rig: Rig, least: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -488,7 +490,7 @@ def test_answers_that_nobody_wants_any_more_make_room_at_once(rig: Rig, monkeypa
         for request in [rig.request(more=f"X-Name: {name}{number}\r\n") for number in range(count)] * 2:
             rig.ask(request)
         rig.let_gateway_read()
-        return sum(f"X-Name: {name}".encode() in one for one in kept)
+        return sum(f"X-Name: {name}" in repr(one) for one in kept)
 
     assert ask_for("old", 20) >= 5
     assert ask_for("early", 5) < 3

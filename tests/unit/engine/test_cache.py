@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
+from collections.abc import Sequence
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from objstore.engine.cache import CROWDED_BYTES, KEEP_S, BlobCache, cut
+from objstore.engine.cache import CROWDED_BYTES, KEEP_S, THREAD_BYTES_MIN, BlobCache, cut
+from objstore.engine.frozen import freeze, frozen_of
 from objstore.model.ids import BlobId
+from objstore.ports import Buffer
 
 KIB = 1024
 BLOBS = [BlobId(bytes([number]) * 16) for number in range(20)]
@@ -14,7 +21,7 @@ BLOBS = [BlobId(bytes([number]) * 16) for number in range(20)]
 
 def add(cache: BlobCache, number: int, now: float, times: int = 2) -> None:
     for _ in range(times):
-        cache.add((BLOBS[number], 0, 0), [bytes(100 * KIB)], now)
+        asyncio.run(cache.add((BLOBS[number], 0, 0), [bytes(100 * KIB)], now))
 
 
 def found(cache: BlobCache, now: float) -> list[int]:
@@ -30,7 +37,7 @@ def test_each_batch_has_its_own_bytes() -> None:
     cache = BlobCache(KIB * KIB)
     names = [(blob, segment, number) for blob in BLOBS[:2] for segment in (0, 1) for number in (0, 1)]
     for at, name in enumerate(names * 2):
-        cache.add(name, [b"%d" % (at % 8)], 0.0)
+        asyncio.run(cache.add(name, [b"%d" % (at % 8)], 0.0))
     assert [cache.find(name, 0.0) for name in names] == [[b"%d" % at] for at in range(8)]
 
 
@@ -76,7 +83,7 @@ def test_without_room_nothing_is_kept() -> None:
 
 def reads_until_kept(cache: BlobCache, blob: BlobId, size: int) -> int:
     for reads in range(1, 100):
-        cache.add((blob, 0, 0), [bytes(size)], 0.0)
+        asyncio.run(cache.add((blob, 0, 0), [bytes(size)], 0.0))
         if cache.find((blob, 0, 0), 0.0) is not None:
             return reads
     raise AssertionError("it is never kept")
@@ -86,7 +93,7 @@ def crowded() -> BlobCache:
     """More was read once than it could keep."""
     cache = BlobCache(64 * KIB * KIB)
     for number in range(65):
-        cache.add((BLOBS[19], 0, number), [bytes(KIB * KIB)], 0.0)
+        asyncio.run(cache.add((BLOBS[19], 0, number), [bytes(KIB * KIB)], 0.0))
     return cache
 
 
@@ -104,5 +111,34 @@ def test_in_a_crowd_large_batches_take_more_reads_and_not_all_the_same() -> None
 def test_a_crowd_that_has_gone_delays_nobody() -> None:
     cache = crowded()
     for _ in range(2):
-        cache.add((BLOBS[3], 0, 0), [bytes(4 * CROWDED_BYTES)], KEEP_S)
+        asyncio.run(cache.add((BLOBS[3], 0, 0), [bytes(4 * CROWDED_BYTES)], KEEP_S))
     assert found(cache, KEEP_S) == [3]
+
+
+@pytest.mark.parametrize("meanwhile", ["", "its reader leaves", "it is let go", "its reader leaves and it is let go"])
+def test_others_go_on_while_a_large_batch_is_copied(meanwhile: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    there_is_memory, cache, batch = threading.Event(), BlobCache(4 * THREAD_BYTES_MIN), (BLOBS[0], 0, 0)
+    read = [b"a" * THREAD_BYTES_MIN]
+
+    def slow(buffers: Sequence[Buffer]) -> Sequence[Buffer]:
+        assert there_is_memory.wait(30)
+        return freeze(buffers)
+
+    async def main() -> None:
+        assert await cache.add(batch, read, 0.0) is read
+        copying = asyncio.create_task(cache.add(batch, read, 0.0))
+        await asyncio.sleep(0)
+        assert cache.find(batch, 0.0) is read and await cache.add(batch, read, 0.0) is read
+        if "leaves" in meanwhile:
+            copying.cancel()
+        if "let go" in meanwhile:
+            cache.let_go(KEEP_S)
+        there_is_memory.set()
+        await asyncio.wait([copying])
+        assert copying.cancelled() or (copying.result() == read and frozen_of(copying.result()[0]) is not None)
+        assert cache.find(batch, 0.0) is (None if meanwhile else copying.result())
+        cache.let_go(KEEP_S)
+        assert cache.bytes == 0
+
+    monkeypatch.setattr("objstore.engine.cache.freeze", slow)
+    asyncio.run(main())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
 import resource
@@ -24,7 +25,7 @@ def descriptors() -> int:
 def test_the_cache_gives_what_is_large_frozen_and_a_range_of_it_as_any_other_bytes() -> None:
     cache, batch = BlobCache(2 * BYTES_MIN), (BlobId(bytes(16)), 0, 0)
     for _ in range(2):
-        cache.add(batch, PIECES, 0)
+        asyncio.run(cache.add(batch, PIECES, 0))
     held = cache.find(batch, 0) or ()
     (whole,), (part,) = cut(held, 0, len(DATA)), cut(held, 1, len(DATA) - 1)
     assert whole == DATA and frozen_of(whole) is not None

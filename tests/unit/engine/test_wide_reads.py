@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from objstore.engine import reading
+from objstore.engine import cache, reading
 from objstore.engine.reading import BlobReader, SegmentSource
 from objstore.model import limits
 from objstore.model.manifest import BlobRef
@@ -61,6 +61,7 @@ def with_rig(monkeypatch: pytest.MonkeyPatch) -> Callable[[Case], None]:
     monkeypatch.setattr(reading, "BATCH_BYTES", BATCH)
     monkeypatch.setattr(reading, "WIDE_SHARD_BYTES", BATCH)
     monkeypatch.setattr(reading, "WIDE_BYTES", 24 * BATCH)
+    monkeypatch.setattr(cache, "THREAD_BYTES_MIN", BATCH)
     read = SegmentSource.read
 
     async def main(case: Case) -> None:
