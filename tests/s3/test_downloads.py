@@ -56,6 +56,7 @@ def test_through_a_socket_that_is_full_all_the_time(pieces: Any, monkeypatch: py
         transport = gateway.running._server.connections[0].transport
         assert transport is not None
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 128 << 10)
+        wire._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 128 << 10)
         wire.request("PUT", "/bucket/k", DATA)
         wire.send(2 * wire.head("GET", "/bucket/k", {})[0])
         assert eventually(lambda: 0 in taken)  # a client that is quick enough would never let it fill
