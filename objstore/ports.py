@@ -27,6 +27,7 @@ Payload: TypeAlias = Buffer | FilePart
 
 BLOCK = 4096  # of files: what is written directly, and given back by a hole
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)  # a quota that is reached is a full disk, and no broken one
+SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)  # of the process or the machine: they pass
 
 
 def padded(length: int) -> int:

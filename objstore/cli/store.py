@@ -4,9 +4,9 @@ Reading damaged pages may end a process by SIGSEGV or SIGBUS, which nobody can c
 a child. What it dies of, or finds, is damage: the store is set aside then (`objstore.node.damage`), and an empty one
 takes its place. Anything else that keeps it from an answer (no memory, no permission) is not damage.
 
-The child reads all that is counted. The rest may be ten times as much: the bytes of small objects, which are verified
-whenever they are read, and LMDB's list of free pages. It is read too only where that costs little, or after a crash:
-else a node would die of the same page after each start.
+The child reads all that is counted. The rest may be many times as much: long states and the bytes of objects, which are
+verified whenever they are read, and LMDB's list of free pages. It is read too only where that costs little, or after a
+crash: else a node would die of the same page after each start.
 """
 
 from __future__ import annotations

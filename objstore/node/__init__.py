@@ -15,6 +15,7 @@ sealed         the key-value store, believed only after it verified; damage: one
 volumes        append-only files and their space; space: who may still use it; budget: bytes at work at once
 commit         group commit: one sync per volume and of the journal per batch; rows may follow later
 pace           whether work is quick enough for the event loop, by how long it took before
-journal        every accepted value in plain files too; journal_format: their bytes; compaction: old files go
+journal        every accepted value in plain files; journal_format: their bytes; compaction: old files go
+               spots: rows that point there, for the bytes of small objects
 lost           the journals of former lives of a node that lost its index, for recovery
 """

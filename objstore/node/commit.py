@@ -30,7 +30,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -41,24 +40,23 @@ import msgspec
 
 from objstore.model.errors import Fatal, InsufficientStorage, ObjstoreError, Overloaded, Unavailable
 from objstore.node.journal import Batch, Journal
-from objstore.node.overlaid import Ahead, Overlaid
+from objstore.node.overlaid import Ahead, Overlaid, row_of
 from objstore.node.pace import Pace
+from objstore.node.spots import Change, Pointing, completed
 from objstore.node.sync_times import SyncTimes
 from objstore.node.volumes import Volumes
-from objstore.ports import KV, NO_ROOM, DamagedKV, Scans, Write
+from objstore.ports import KV, NO_ROOM, SHORTAGES, DamagedKV, Scans, Write
 
 logger = logging.getLogger(__name__)
 
 BATCH_WRITES_MAX = 8192
-BATCH_BYTES_MAX = 16 * 1024 * 1024  # of rows, here and below; what the journal is told of them is as much again
+BATCH_BYTES_MAX = 16 * 1024 * 1024  # of rows and what they point to, here and below
 QUEUE_ENTRIES_MAX = 16384
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
 FLUSH_S = 5.0  # rows wait so long, or until they are FLUSH_BYTES: the more follow together, the fewer pages they change
 FLUSH_BYTES = 8 * 1024 * 1024
 AHEAD_BYTES_MAX = 2 * FLUSH_BYTES  # what is read again at a start; then batches wait until rows have followed
 SMALL_BYTES = 2 * 1024 * 1024  # on their way into volumes: more are never synced on the event loop
-
-SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)  # of the process or the machine: they pass
 
 Settled = Callable[[ObjstoreError | None], None]
 
@@ -82,6 +80,7 @@ class IndexLost(Fatal):
 class Planned(NamedTuple):
     writes: Sequence[Write]
     records: Sequence[bytes] = ()
+    pointing: Sequence[Pointing] = ()
 
 
 Plan = Callable[[], Planned]
@@ -90,6 +89,7 @@ Plan = Callable[[], Planned]
 class _Entry(msgspec.Struct, eq=False):
     writes: Sequence[Write]
     records: Sequence[bytes]
+    pointing: Sequence[Pointing]
     volumes: Sequence[int]
     plan: Plan | None
     light: bool
@@ -152,6 +152,7 @@ class GroupCommit:
         writes: Sequence[Write] = (),
         *,
         records: Sequence[bytes] = (),
+        pointing: Sequence[Pointing] = (),
         volumes: Sequence[int] = (),
         plan: Plan | None = None,
         light: bool | None = None,
@@ -160,22 +161,23 @@ class GroupCommit:
     ) -> asyncio.Future[None]:
         """Queue, and get a future for "durable". Raises when nothing was queued (`settled` is then not called).
 
-        No writes: done as soon as everything submitted before is. `records` tell in the journal what `writes` do to
-        the store. `plan` makes both when its turn comes, in an executor, alone in its batch, with all earlier entries
-        committed, and their rows. `light`: the rows can be made from the records; so it is where there is nothing to
-        commit. `urgent`: it gives space back or says what is damaged, and has nothing to do with rows that wait.
+        No writes: done as soon as everything submitted before is. `records` tell in the journal what `writes` and
+        `pointing` do to the store. `plan` makes these when its turn comes, in an executor, alone in its batch, with all
+        earlier entries committed, and their rows. `light`: the rows can be made from the records; so it is where there
+        is nothing to commit. `urgent`: it gives space back or says what is damaged, and has nothing to do with rows
+        that wait.
         """
         if self.fatal is not None:
             raise self.refusal()
-        weight = 0
+        weight = sum(map(len, records)) if pointing else 0
         for _, key, value in writes:
             weight += len(key) + len(value or b"")
         if len(self._queue) >= QUEUE_ENTRIES_MAX or self._queued_bytes + weight > QUEUE_BYTES_MAX:
             raise Overloaded("The commit queue of this node is full because its disk is slower than its work; retry.")
         loop = asyncio.get_running_loop()
         if light is None:
-            light = not (writes or volumes or plan)
-        entry = _Entry(writes, records, volumes, plan, light, urgent, settled, loop.create_future(), weight)
+            light = not (writes or pointing or volumes or plan)
+        entry = _Entry(writes, records, pointing, volumes, plan, light, urgent, settled, loop.create_future(), weight)
         self._queue.append(entry)
         self._queued_bytes += weight
         if self._task is None and self._begin is None:
@@ -396,7 +398,7 @@ class GroupCommit:
                 if error.errno not in NO_ROOM:
                     raise
                 full[number] = error
-        writes: list[Write] = []
+        changes: list[Change] = []
         records: list[bytes] = []
         indexed = False
         if batch[0].plan and self._ahead:
@@ -404,30 +406,34 @@ class GroupCommit:
             indexed = True
         for entry in batch:
             if full.keys().isdisjoint(entry.volumes):
-                change = entry.plan() if entry.plan else entry
-                writes.extend(change.writes)
-                records.extend(change.records)
+                changes.append(entry.plan() if entry.plan else entry)
+                records += changes[-1].records
         ahead = [] if indexed or waits or alone else _writes(self._ahead)
         if not records:
+            writes = completed(changes, (), self._row)
             assert not (waits and writes), "INV-12: rows without records"
             if writes or ahead:
                 self._kv.commit([*ahead, *writes, *([journal.end_row] if ahead else [])])
                 indexed = not alone
             return _Stored(full, None, indexed)
         appended = journal.prepare(records, anew=anew)
+        writes = completed(changes, appended.spots, self._row)
         try:
             journal.append(appended)
             if waits:
                 if timed:
                     self.pace.note(began)
                 return _Stored(full, appended, indexed, writes)
-            self._kv.commit([*ahead, *writes, appended.row, *([] if journal.may_lead else [journal.ahead_row()])])
+            self._kv.commit([*ahead, *writes, *appended.rows, *([] if journal.may_lead else [journal.ahead_row()])])
             journal.may_lead = True
         except OSError as error:
             if error.errno in NO_ROOM or error.errno in SHORTAGES:
                 journal.undo(appended)
             raise  # any other error ends the node; whether the row came through is seen at the next start
         return _Stored(full, appended, indexed=True)
+
+    def _row(self, table: str, key: bytes) -> bytes | None:
+        return row_of(self._kv, self._ahead, table, key)
 
     def _fail_for_good(self, fatal: Fatal) -> None:
         if self.fatal is None:

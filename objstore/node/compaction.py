@@ -2,12 +2,14 @@
 
 A ring, so that little space is needed at a time. A value is moved by an entry of the commit queue that is planned in
 its turn: everything before it is in the rows then, so what the row still holds is what counts, and what follows in
-the journal happened later. Of the other records of a file only the highest tag of each partition is carried on, and
-its floor as it is now: a drop or a forget kills what lies before it, and nothing older than the oldest file is left.
+the journal happened later; a row that points gets its new spot in the same commit (INV-36). Of the other records of a
+file only the highest tag of each partition is carried on, and its floor as it is now: a drop or a forget kills what
+lies before it, and nothing older than the oldest file is left.
 
 A journal that has lost records (`Journal.incomplete`) is written again from the rows instead, whole. The tags under
-which values were accepted are not in the rows; there the fence stands for them. On a full node there is no room
-for two journals: old files go as the new ones grow, and for so long what they held is in the rows alone.
+which values were accepted are not in the rows; there the fence stands for them. Data that rows point to come from the
+old files: if some of these are lost, so is the acceptor (`Journal.value_at`). On a full node there is no room for two
+journals: old files go as the new ones grow, without what is pointed to, and for so long the rest is in the rows alone.
 """
 
 from __future__ import annotations
@@ -17,15 +19,17 @@ import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
 
 from objstore.model.errors import Corrupt, ObjstoreError
 from objstore.model.limits import MIB
 from objstore.node import journal_format as form
 from objstore.node import register_rows as rows
-from objstore.node.commit import SHORTAGES, GroupCommit, Planned
+from objstore.node.commit import GroupCommit, Planned
 from objstore.node.index import rows_of
 from objstore.node.journal import Journal
-from objstore.node.journal_format import Damage, Drop, Fence, Value
+from objstore.node.journal_format import SPOT, Damage, Drop, Fence, Found, Value
+from objstore.node.spots import Pointing
 from objstore.ports import KV
 from objstore.pulse import pause_until
 from objstore.register.acceptor import NONE
@@ -39,11 +43,18 @@ PAUSE_S = 2.0
 _Moved = list[tuple[Value, bytes]]
 
 
+class _Stored(NamedTuple):
+    key: bytes
+    raw: bytes
+    row: rows.Row
+
+
 @dataclass(slots=True)
 class _Move:
     """How far the oldest file is moved. Kept over a failure, so that nothing is written twice."""
 
     number: int
+    is_whole: bool  # else only values that are pointed to
     tags: dict[int, int] = field(default_factory=dict)  # of every partition that it speaks of
     damage: Damage = field(default_factory=Damage)
     pieces: Iterator[_Moved] = field(init=False)
@@ -123,19 +134,9 @@ class Compactor:
     # --- the oldest file -----------------------------------------------------------------------------------
 
     async def _move_oldest(self) -> None:
-        move = self._move
+        move = await self._moved(is_whole=True)
         if move is None:
-            number = self._journal.first
-            if number == self._journal.number:
-                self._journal.close_file()
-                await self._commits.flush()  # a batch may still be on its way into the file
-            move = self._move = _Move(number)
-            move.pieces = self._pieces(move)
-        while await self._next_piece(move):
-            await self._commits.submit(plan=partial(self._plan_move, move.piece))
-            move.piece = []
-            if self._stopping.is_set():
-                return
+            return
         if move.damage.places:
             logger.error("A file of the record journal is damaged; the journal is written again from the index.")
             await self.distrust()
@@ -143,6 +144,22 @@ class Compactor:
         await self._commits.submit(plan=partial(self._plan_end, move))
         self._move = None
         await self._drop_before(move.number + 1)
+
+    async def _moved(self, *, is_whole: bool) -> _Move | None:
+        """The values of the oldest file. None: the node stops before that is done."""
+        journal, move = self._journal, self._move
+        if move is None or (move.number, move.is_whole) != (journal.first, is_whole):
+            if journal.first == journal.number:
+                journal.close_file()
+            await self._commits.flush()  # a batch may be on its way into the file, and rows of it may wait
+            move = self._move = _Move(journal.first, is_whole)
+            move.pieces = self._pieces(move, journal.walk(move.number, move.damage))
+        while await self._next_piece(move):
+            await self._commits.submit(plan=partial(self._plan_move, move))
+            move.piece = []
+            if self._stopping.is_set():
+                return None
+        return move
 
     async def _next_piece(self, move: _Move) -> bool:
         loop = asyncio.get_running_loop()
@@ -157,28 +174,22 @@ class Compactor:
             move.piece = piece
         return True
 
-    def _pieces(self, move: _Move) -> Iterator[_Moved]:
+    def _pieces(self, move: _Move, records: Iterator[Found]) -> Iterator[_Moved]:
         """Blocking. The values of the file that were still in the rows when they were looked at."""
-        try:
-            yield from self._values(move)
-        except (OSError, Corrupt) as error:
-            if isinstance(error, OSError) and error.errno in SHORTAGES:
-                raise
-            logger.error("A file of the record journal cannot be read: %s", error)
-            move.damage.places += 1
-
-    def _values(self, move: _Move) -> Iterator[_Moved]:
-        file, size, salt = self._journal.open_file(move.number)
         piece: _Moved = []
         moved = looked = 0
-        for found in form.walk(file.pread, size, salt, move.damage):
-            record = form.decode(found.record)
+        for found in records:
+            try:
+                record = form.decode(found.record)
+            except Corrupt:
+                move.damage.places += 1
+                continue
             if isinstance(record, form.Passing):
                 continue  # the rows of an old file are in the index, promises too
             tag = record.tag if isinstance(record, (Value, Drop, Fence)) else 0
             move.tags[record.partition] = max(move.tags.get(record.partition, 0), tag)
             looked += len(found.record)
-            if isinstance(record, Value) and self._is_current(record):
+            if isinstance(record, Value) and self._to_move(record, move):
                 piece.append((record, found.record))
                 moved += len(found.record)
             if moved >= STEP_BYTES or looked >= LOOK_BYTES:
@@ -186,28 +197,30 @@ class Compactor:
                 piece, moved, looked = [], 0, 0
         yield piece
 
-    def _plan_move(self, piece: _Moved) -> Planned:
-        return Planned((), [record for value, record in piece if self._is_current(value)])
+    def _plan_move(self, move: _Move) -> Planned:
+        return _again([(now, record) for value, record in move.piece if (now := self._to_move(value, move))])
 
     def _plan_end(self, move: _Move) -> Planned:
         """The file is no longer needed: what it said of whole partitions is said again, as it is now."""
         records = [form.encode_fence(partition, tag) for partition, tag in sorted(move.tags.items())]
         floors = [(partition, rows.read_floor(self._kv, partition)) for partition in sorted(move.tags)]
         records += [form.encode_floor(partition, floor) for partition, floor in floors if floor != NONE]
-        return Planned([self._journal.first_row(move.number + 1)], self._or_any(records))
+        return Planned(self._journal.first_rows(move.number + 1), self._or_any(records))
 
     def _or_any(self, records: list[bytes]) -> list[bytes]:
         """Of promises alone there are none; but the newest file may go, and only a record begins the next one."""
         return records or [form.encode_fence(0, rows.read_fence(self._kv, 0))]
 
-    def _is_current(self, value: Value) -> bool:
+    def _to_move(self, value: Value, move: _Move) -> _Stored | None:
+        """Its row, if that still holds it, and does not point to a later copy."""
         place = rows.place_of(value.partition, value.key)
         key = rows.stored_key(place)
         raw = self._kv.get(rows.REG, key)
         if raw is None:
-            return False
+            return None
         row = rows.unpack(key, raw)
-        return row.place == place and row.accepted == value.ballot
+        is_needed = not _points_from(row, move.number + 1) if row.spot else move.is_whole
+        return _Stored(key, raw, row) if is_needed and row.place == place and row.accepted == value.ballot else None
 
     # --- all of them ---------------------------------------------------------------------------------------
 
@@ -226,7 +239,7 @@ class Compactor:
             await self._make_room(rewrite)
             if self._stopping.is_set():
                 return
-        await self._commits.submit([self._journal.first_row(rewrite.begin), self._journal.complete_row()])
+        await self._commits.submit([*self._journal.first_rows(rewrite.begin), self._journal.complete_row()])
         self._journal.incomplete = False
         self._rewrite = None
         await self._drop_before(rewrite.begin)
@@ -238,8 +251,10 @@ class Compactor:
         while journal.first < min(rewrite.begin, journal.number):
             if journal.size_bytes < rewrite.size_bytes or not self._is_full():
                 return
+            if await self._moved(is_whole=False) is None:
+                return
             await asyncio.get_running_loop().run_in_executor(None, journal.show_gap)
-            await self._commits.submit([journal.first_row(journal.first + 1)])
+            await self._commits.submit(journal.first_rows(journal.first + 1))
             await self._drop_before(journal.first + 1)
 
     def _plan_state(self) -> Planned:
@@ -249,25 +264,37 @@ class Compactor:
 
     def _plan_rows(self, rewrite: _Rewrite, at: bytes) -> Planned:
         rewrite.following = None
-        records: list[bytes] = []
+        values: list[tuple[_Stored, bytes]] = []
         size = 0
         for key, raw in rows_of(self._kv, rows.REG, at):
             if size >= STEP_BYTES:
                 rewrite.following = key
                 break
             row = rows.unpack(key, raw)
-            if not row.is_written:
+            if not row.is_written or _points_from(row, rewrite.begin):
                 continue
-            held = rows.complete(self._kv, row, with_data=True)
+            held = rows.complete(self._kv, row, self._journal)
             partition = int.from_bytes(row.place[:2], "big")
             tag = rows.read_fence(self._kv, partition)
             ballot = held.acceptor.accepted
-            records.append(
-                form.encode_value(partition, tag, row.place[2:], ballot, held.listing, held.state, held.data)
-            )
-            size += len(records[-1])
-        return Planned((), records)
+            record = form.encode_value(partition, tag, row.place[2:], ballot, held.listing, held.state, held.data)
+            values.append((_Stored(key, raw, row), record))
+            size += len(record)
+        return _again(values)
 
     async def _drop_before(self, number: int) -> None:
         self._journal.begin_at(number)
         await asyncio.get_running_loop().run_in_executor(None, self._journal.remove_old)
+
+
+def _points_from(row: rows.Row, number: int) -> bool:
+    """Into this file or a later one."""
+    return bool(row.spot) and SPOT.unpack(row.spot)[0] >= number
+
+
+def _again(values: list[tuple[_Stored, bytes]]) -> Planned:
+    """These records at the end of the journal, and their rows pointing there."""
+    pointing: list[Pointing] = [
+        (rows.REG, now.key, now.raw[: -SPOT.size], index) for index, (now, _) in enumerate(values) if now.row.spot
+    ]
+    return Planned((), [record for _, record in values], pointing)

@@ -23,7 +23,7 @@ from objstore.model.manifest import FragmentId
 from objstore.node import index
 from objstore.node.budget import PayloadBudget
 from objstore.node.claims import Claim, Claims
-from objstore.node.commit import SHORTAGES, GroupCommit, shortage
+from objstore.node.commit import GroupCommit, shortage
 from objstore.node.fragment_changes import FragmentChanges
 from objstore.node.fragment_rows import FragmentRows
 from objstore.node.index import FRAGMENT_BYTES, Held, StoredCopy
@@ -33,7 +33,7 @@ from objstore.node.stored import AS_IT_IS, READ_BYTES, Damage, How, find_damage
 from objstore.node.toll import Toll
 from objstore.node.trimming import TrimFence
 from objstore.node.volumes import DIRECT_BYTES_MIN, Extent, Volumes, is_beyond, volume_path
-from objstore.ports import KV, Buffer, Clock, Write
+from objstore.ports import KV, SHORTAGES, Buffer, Clock, Write
 from objstore.wire.messages import (
     FragDelete,
     FragErase,

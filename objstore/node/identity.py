@@ -32,14 +32,15 @@ FILE = "identity.json"
 TABLE = "node"
 _KEY = b"identity"
 _WHAT = "this data folder of a node"
-FORMAT = 1  # of all that is in the folder: volumes, index, journals; a later one of any of them raises this too
+# Of all that is in the folder: volumes, index, journals; a later one of any of them raises this too.
+FORMAT = 2  # 2: rows may point into the record journal. All of 1 is still read
 
 
 class Identity(msgspec.Struct, frozen=True):
     node_id: NodeId
     cluster_id: str
     partition_bits: int
-    format: int = FORMAT
+    format: int = 1
 
 
 def peek(disk: Disk) -> str:
@@ -67,10 +68,14 @@ def establish(disk: Disk, kv: KV, cluster_id: str, partition_bits: int, fresh_id
                 f"{FILE} says node {filed.node_id}, the index says node {stored.node_id}: this data folder was put "
                 "together from two nodes. Bring back the matching index, or move the index away to start as a new node."
             )
-        if filed is None:
-            disk.write_file(FILE, _encode(stored))
-        return stored
-    identity = Identity(fresh_id, cluster_id, partition_bits)
+        identity = msgspec.structs.replace(stored, format=FORMAT)
+        if filed != identity:
+            disk.write_file(FILE, _encode(identity))
+        if stored != identity:
+            kv.commit([(TABLE, _KEY, _encode(identity))])
+            logger.warning("The data folder has format %d from now on, which earlier releases refuse.", FORMAT)
+        return identity
+    identity = Identity(fresh_id, cluster_id, partition_bits, FORMAT)
     rebuilt = rebuild_index(disk, kv, cluster_id, 1 << partition_bits)
     if filed is not None or rebuilt.volumes:
         logger.warning(

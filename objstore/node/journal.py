@@ -1,6 +1,8 @@
 """The record journal: every accepted register value in plain append-only files beside the volumes.
 
 The key-value store is what a node works with; the journal is what is left of its registers when the store is lost.
+The bytes of small objects are here alone, and rows point to them (`objstore.node.spots`).
+
 It is also the write-ahead log of registers and of new fragments (INV-12): records are durable before the rows of their
 batch are committed, rows may follow many batches later (`objstore.node.commit`), and the end up to which they have
 followed is a row of the same commit. At the next start the rows are brought up to what lies beyond that end. A batch
@@ -21,15 +23,15 @@ import contextlib
 import errno
 import logging
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from objstore.model.errors import Corrupt, Fatal
-from objstore.model.limits import MIB
+from objstore.model.limits import KIB, MIB
 from objstore.node import journal_format as form
 from objstore.node import salvage
-from objstore.node.journal_format import HEADER_BYTES, Header, Record
-from objstore.ports import KV, NO_ROOM, DamagedKV, Disk, File, Write, padded
+from objstore.node.journal_format import HEADER_BYTES, SPOT, Damage, Found, Header, Record, Value
+from objstore.ports import KV, NO_ROOM, SHORTAGES, DamagedKV, Disk, File, Write, padded
 
 logger = logging.getLogger(__name__)
 
@@ -37,33 +39,45 @@ FOLDER = "records"
 TABLE = "journal"
 FILE_BYTES = 64 * MIB  # a file that is longer takes no more batches
 _SUFFIX = ".rec"
-_GAP = 0  # number of an empty file that stands before those that went too early
+GAP = 0  # number of an empty file that says: records are missing, though it may not show
+OPEN_MAX = 128  # files that are kept open for reading
 _END = b"end"  # row: number of the newest file, bytes of it that count
+_ENDED = b"ended"  # rows, with the number of an older file: bytes of it that count
 _FIRST = b"first"  # row: number of the oldest file
 _INCOMPLETE = b"incomplete"  # row: there while `Journal.incomplete`
 _AHEAD = b"ahead"  # row: there while the files may hold what the rows do not
 _END_ROW = struct.Struct(">IQ")
 _FIRST_ROW = struct.Struct(">I")
 _ZEROS = bytes(MIB)
-ALLOCATE_BYTES = MIB  # zeros written behind the end: a sync of blocks that are there is three times as fast
+ALLOCATE_BYTES = MIB  # zeros written behind the end: a sync of blocks that are there is up to three times as fast,
+ALLOCATE_BELOW_BYTES = 128 * KIB  # ... but for a longer batch the zeros take longer than they save
 
 
 class Batch(NamedTuple):
-    """Records on their way into a file. They count once `row` is committed (`keep`)."""
+    """Records on their way into a file. They count once `rows` are committed (`keep`)."""
 
     file: File
     salt: bytes
     number: int
     start: int
     data: bytes
+    spots: list[bytes]  # of its records
+    ended: Sequence[Write]  # of the file before, if this one is new
 
     @property
     def end(self) -> int:
         return self.start + len(self.data)
 
     @property
-    def row(self) -> Write:
-        return TABLE, _END, _END_ROW.pack(self.number, self.end)
+    def rows(self) -> list[Write]:
+        return [(TABLE, _END, _END_ROW.pack(self.number, self.end)), *self.ended]
+
+
+class Ahead(NamedTuple):
+    """Records that are not in the rows yet."""
+
+    records: Sequence[Record] = ()
+    spots: Sequence[bytes] = ()
 
 
 def path_of(node_id: str, number: int) -> str:
@@ -105,6 +119,8 @@ class Journal:
         self._allocated = 0  # of the newest file: what is behind the end, up to there, are zeros
         self._old: dict[int, int] = {}  # bytes of all files that are needed, but of the newest
         self._old_bytes = 0
+        self._unsure: set[int] = set()  # of those, the ones whose end the index does not know: they may end in zeros
+        self._open: dict[int, tuple[File, bytes]] = {}  # with their salts; any thread changes it
         self.first = 1
         self.number = 0  # of the newest file; 0: there is none yet
         self.may_lead = False  # the index knows that files may hold what its rows do not
@@ -119,29 +135,29 @@ class Journal:
         """Rows have followed up to what was kept last."""
         return TABLE, _END, _END_ROW.pack(self.number, self._end)
 
-    def recover(self, kv: KV) -> list[Record]:
-        """Blocking, once, at start. Records that are not in the rows yet: whoever calls commits them with `end_row`.
-        `incomplete` says that files are missing which the rows can replace. DamagedKV: what is missing is nowhere."""
+    def recover(self, kv: KV) -> Ahead:
+        """Blocking, once, at start. Whoever calls commits the rows of what is ahead, with `end_row`. `incomplete` says
+        that records are missing which the rows may replace. DamagedKV: what is missing is nowhere."""
         self._disk.make_dir(FOLDER)
         row, first = kv.get(TABLE, _END), kv.get(TABLE, _FIRST)
         self.number, self._end = (0, 0) if row is None else _END_ROW.unpack(row)
         self.first = 1 if first is None else _FIRST_ROW.unpack(first)[0]
         present = files_in(self._disk).get(self._node_id, [])
         if kv.get(TABLE, _INCOMPLETE) is not None:
-            present = [number for number in present if number != _GAP]
+            present = [number for number in present if number != GAP]
         outside = [number for number in present if not self.first <= number <= self.number]
         for number in outside:  # begun and never committed, or compacted and not removed yet
             self._unlink(number)
         missing = set(range(self.first, self.number + 1)).difference(present)
         for number in present:
             if number not in outside and number != self.number:
-                self._grow_old(number, self._size(number))
+                self._recall(number, kv.get(TABLE, _ended_key(number)))
         if missing:
             self._lament(f"{len(missing)} of its files are gone")
         self.may_lead = kv.get(TABLE, _AHEAD) is not None
-        records: list[Record] = []
+        ahead = Ahead()
         if self.number in present:
-            records = self._reopen()
+            ahead = self._reopen()
         else:
             self._end = 0
         if self.number and self._file is None and self.may_lead:
@@ -154,14 +170,23 @@ class Journal:
             kv.commit([self.incomplete_row()])
         if self.number == 0:
             self._begin()
-        return records
+        return ahead
+
+    def _recall(self, number: int, ended: bytes | None) -> None:
+        size = self._size(number)
+        end = size if ended is None else _END_ROW.unpack(ended)[1]
+        if ended is None:
+            self._unsure.add(number)
+        elif size < end:
+            self._lament(f"{self._path(number)} was cut to {size} of {end} bytes")
+        self._grow_old(number, end)
 
     def _begin(self) -> None:
         """The first file, empty: who finds none later knows that the journal is gone, not that nothing was accepted."""
         self._disk.open(self._path(1), create=True)
         self._disk.sync_dir(FOLDER)
 
-    def _reopen(self) -> list[Record]:
+    def _reopen(self) -> Ahead:
         """Take up the newest file; what stands in it beyond the last commit of rows."""
         file = self._disk.open(self._path(self.number))
         size = file.size()
@@ -171,8 +196,7 @@ class Journal:
             if isinstance(error, OSError) and not self._gives_up(file, error):
                 raise
             self._lament(str(error))
-            self._end = size
-            return []
+            return Ahead()
         if tail.is_lost:
             raise DamagedKV(f"the record journal is damaged at byte {tail.end} of {self._path(self.number)}")
         if not is_clean:
@@ -182,7 +206,7 @@ class Journal:
         self._end, self._allocated = tail.end, size
         self._file = file
         self._closed = False
-        return tail.records
+        return Ahead(tail.records, [SPOT.pack(self.number, offset) for offset in tail.offsets])
 
     def _tail_of(self, file: File, size: int) -> tuple[form.Tail, bool]:
         """... and whether there are only zeros behind it."""
@@ -220,15 +244,19 @@ class Journal:
         else:
             assert self._file is not None
             number, start, salt, file, pieces = self.number, self._end, self._salt, self._file, []
+        ended = [(TABLE, _ended_key(self.number), self.end_row[2])] if anew and self.number else []
         pieces += form.frame(form.encode_synced(start), salt)
+        at, spots = start + sum(map(len, pieces)), []
         for record in records:
             pieces += form.frame(record, salt)
-        return Batch(file, salt, number, start, b"".join(pieces))
+            spots.append(SPOT.pack(number, at))
+            at += form.FRAME_BYTES + len(record)
+        return Batch(file, salt, number, start, b"".join(pieces), spots, ended)
 
     def append(self, batch: Batch) -> None:
         """Blocking. Durable on return."""
         batch.file.pwrite(batch.data, batch.start)
-        if batch.end > self._allocated:
+        if batch.end > self._allocated and len(batch.data) < ALLOCATE_BELOW_BYTES:
             self._allocate(batch)
         batch.file.sync()
         if batch.number != self.number:
@@ -269,11 +297,72 @@ class Journal:
         """The next batch begins a new file."""
         self._closed = True
 
+    # --- reading -------------------------------------------------------------------------------------------
+
+    def value_at(self, spot: bytes, length: int) -> Value | None:
+        """Blocking; any thread. `length`: with its frame. None: its file was compacted since the spot was read.
+        DamagedKV: this acceptor has lost a value. Another OSError: the process is short of files or memory."""
+        number, offset = SPOT.unpack(spot)
+        for _ in range(2):  # one read that fails costs no index
+            try:
+                file, salt = self._open.get(number) or self._keep_open(number)
+                value = form.decode(form.unframe(file.pread(length, offset), salt))
+                assert isinstance(value, Value), "INV-36"
+                return value
+            except (Corrupt, OSError) as error:
+                if isinstance(error, OSError) and error.errno in SHORTAGES:
+                    raise
+                if number < self.first:
+                    return None
+                self._open.pop(number, None)
+                why = str(error)
+        self.incomplete = True
+        with contextlib.suppress(OSError):  # then the index cannot be marked as lost either
+            self.show_gap()
+        raise DamagedKV(f"the bytes of a small object at {offset} of {self._path(number)} are lost ({why})")
+
+    def _keep_open(self, number: int) -> tuple[File, bytes]:
+        file = self._disk.open(self._path(number))
+        opened = self._open[number] = file, form.decode_header(file.pread(HEADER_BYTES, 0)).salt
+        for old in list(self._open)[:-OPEN_MAX]:
+            self._open.pop(old, None)
+        if number < self.first:  # `begin_at` has passed; an open file would keep its room
+            self._open.pop(number, None)
+        return opened
+
+    def walk(self, number: int, damage: Damage, start: int = HEADER_BYTES) -> Iterator[Found]:
+        """The records of a file, as far as it is kept now, from the medium. To go through them blocks, in any thread;
+        OSError only for a shortage."""
+        return self._walk(number, start, self.size_of(number), damage, is_sure=number not in self._unsure)
+
+    def _walk(self, number: int, reached: int, end: int, damage: Damage, *, is_sure: bool) -> Iterator[Found]:
+        def read(length: int, offset: int) -> bytes:
+            return bytes(file.read_direct(length, offset))  # the page cache keeps what clients read
+
+        before = damage.places
+        try:
+            file = self._disk.open(self._path(number))
+            salt = form.decode_header(read(HEADER_BYTES, 0)).salt
+            for found in form.walk(read, min(end, file.size()), salt, damage, reached):
+                reached = found.end
+                yield found
+        except (OSError, Corrupt) as error:
+            if isinstance(error, OSError) and error.errno in SHORTAGES:
+                raise
+            logger.info("file %d of the record journal cannot be read: %s", number, error)
+            damage.places += 1
+        if is_sure and reached < end and damage.places == before:  # cut between two records, or zeros from there on
+            damage.places += 1
+
+    def size_of(self, number: int) -> int:
+        return self._end if number == self.number else self._old.get(number, 0)
+
     # --- old files -----------------------------------------------------------------------------------------
 
-    def first_row(self, number: int) -> Write:
+    def first_rows(self, number: int) -> list[Write]:
         """Committed once nothing older than this file is needed."""
-        return TABLE, _FIRST, _FIRST_ROW.pack(number)
+        gone = [(TABLE, _ended_key(old), None) for old in range(self.first, number)]
+        return [(TABLE, _FIRST, _FIRST_ROW.pack(number)), *gone]
 
     def incomplete_row(self) -> Write:
         return TABLE, _INCOMPLETE, b"\x01"
@@ -282,36 +371,28 @@ class Journal:
         return TABLE, _INCOMPLETE, None
 
     def begin_at(self, number: int) -> None:
-        """After `first_row` was committed: older files do not count any more, whether they are still there or not."""
+        """After `first_rows` were committed: older files do not count any more, whether they are still there or not."""
         self.first = number
         for old in [old for old in self._old if old < number]:
             self._old_bytes -= self._old.pop(old)
+            self._open.pop(old, None)
 
     def remove_old(self) -> None:
         """Blocking. Those before the first, oldest first. What fails is made good by the next call, or at a start."""
         for old in [old for old in files_in(self._disk).get(self._node_id, []) if old < self.first]:
-            if old == _GAP and self.incomplete:
+            if old == GAP and self.incomplete:
                 continue
             with contextlib.suppress(FileNotFoundError):
                 self._unlink(old)
 
     def show_gap(self) -> None:
-        """Blocking. Before a file goes that is needed: who reads a former life sees only gaps between files."""
-        self._disk.open(self._path(_GAP), create=True)
+        """Blocking. Who reads a former life sees no file that is gone from either end, and no cut between records."""
+        self._disk.open(self._path(GAP), create=True)
         self._disk.sync_dir(FOLDER)
 
     def _grow_old(self, number: int, size: int) -> None:
         self._old[number] = size
         self._old_bytes += size
-
-    def end_of(self, number: int) -> int | None:
-        """How many bytes of a file count: all (None) but in the newest one."""
-        return self._end if number == self.number else None
-
-    def open_file(self, number: int) -> tuple[File, int, bytes]:
-        """Blocking. An old file, its size, its salt. OSError when it is gone, Corrupt when its header is."""
-        file = self._disk.open(self._path(number))
-        return file, file.size(), form.decode_header(file.pread(HEADER_BYTES, 0)).salt
 
     def _unlink(self, number: int) -> None:
         """Durably before the next: a drop that is read kills only what lies before it, so it goes after that."""
@@ -326,6 +407,10 @@ class Journal:
 
     def _path(self, number: int) -> str:
         return path_of(self._node_id, number)
+
+
+def _ended_key(number: int) -> bytes:
+    return _ENDED + _FIRST_ROW.pack(number)
 
 
 def _has_bad_sector(file: File) -> bool:

@@ -31,9 +31,11 @@ _MAGIC = b"objsrec\n"
 _COPY = struct.Struct(">8sB32s16sI8sQ")  # magic, format, cluster, node, number, salt, checksum
 HEADER_BYTES = 2 * _COPY.size
 _FRAME = struct.Struct(">4sIQ")  # mark, length, checksum of length and record
+FRAME_BYTES = _FRAME.size
 _MARK_BYTES = 4
 _LENGTH = struct.Struct(">I")
-_WINDOW = 4 * MIB
+_WINDOW = MIB
+SPOT = struct.Struct(">IQ")  # of a record: number of its file, offset of its frame
 
 _VALUE, _DROP, _FENCE, _FLOOR, _FORGET, _PROMISE, _SYNCED, _INDEXED = range(1, 9)
 _VALUE_HEAD = struct.Struct(">BHQ16sHIII")  # type, partition, tag, ballot, lengths of key, listing, state, data
@@ -253,6 +255,10 @@ class Found(NamedTuple):
     offset: int
     record: bytes
 
+    @property
+    def end(self) -> int:
+        return self.offset + len(self.record)
+
 
 @dataclass(slots=True)
 class Damage:
@@ -261,15 +267,16 @@ class Damage:
     places: int = 0
 
 
-def walk(read: Callable[[int, int], bytes], size: int, salt: bytes, damage: Damage) -> Iterator[Found]:
-    """Every whole record of a file of `size` bytes, in order; `read(length, offset)` gives its bytes.
+def walk(
+    read: Callable[[int, int], bytes], size: int, salt: bytes, damage: Damage, at: int = HEADER_BYTES
+) -> Iterator[Found]:
+    """Every whole record of a file of `size` bytes from `at` on, in order; `read(length, offset)` gives its bytes.
 
     Bytes between two records, or after the last one, that are no record count as one damaged place, unless all of
     them are zero up to the end: such a tail was never written, or was cut.
     """
     window = _Window(read, size)
     mark = salt[:_MARK_BYTES]
-    at = HEADER_BYTES
     while at < size:
         record = _record_at(window, at, size, mark, salt)
         if record is not None:
@@ -291,6 +298,7 @@ class Tail(NamedTuple):
     """What follows a place in a file, without a gap: decoded records, and where they end."""
 
     records: list[Record]
+    offsets: list[int]  # of their frames
     end: int
     is_lost: bool  # a later batch says that something was durable where no record is
 
@@ -304,20 +312,22 @@ def read_tail(read: Callable[[int, int], bytes], start: int, size: int, salt: by
     window = _Window(read, size)
     mark = salt[:_MARK_BYTES]
     records: list[Record] = []
+    offsets: list[int] = []
     at = start
     while at < size and (raw := _record_at(window, at, size, mark, salt)) is not None:
         record = decode(raw)
         if not isinstance(record, Value | Passing):
-            return Tail(records, at, is_lost=False)
+            return Tail(records, offsets, at, is_lost=False)
         records.append(record)
+        offsets.append(at)
         at += framed_length(raw)
     found = None if window.is_zero(at) else window.find(mark, at)
     while found is not None:
         raw = _record_at(window, found, size, mark, salt)
         if raw is not None and isinstance(later := decode(raw), Synced) and at < later.offset <= found:
-            return Tail(records, at, is_lost=True)
+            return Tail(records, offsets, at, is_lost=True)
         found = window.find(mark, found + 1)
-    return Tail(records, at, is_lost=False)
+    return Tail(records, offsets, at, is_lost=False)
 
 
 def _record_at(window: _Window, at: int, size: int, mark: bytes, salt: bytes) -> bytes | None:
@@ -349,10 +359,13 @@ def is_zero(read: Callable[[int, int], bytes], start: int, size: int) -> bool:
 
 def read_record(read: Callable[[int, int], bytes], offset: int, length: int, salt: bytes) -> bytes:
     """The record that `walk` found there. Raises Corrupt when it does not verify any more."""
-    start = offset - _FRAME.size
-    window = _Window(read, offset + length)
-    record = _record_at(window, start, offset + length, salt[:_MARK_BYTES], salt)
-    if record is None or len(record) != length:
+    return unframe(read(_FRAME.size + length, offset - _FRAME.size), salt)
+
+
+def unframe(framed: bytes, salt: bytes) -> bytes:
+    """The inverse of `frame`. Raises Corrupt."""
+    head, record = frame(framed[_FRAME.size :], salt)
+    if not framed.startswith(head):
         raise Corrupt("a record of the journal does not verify")
     return record
 

@@ -22,10 +22,10 @@ from objstore.model import limits
 from objstore.model.errors import Corrupt, Fatal, InvalidRequest
 from objstore.node import journal_format as form
 from objstore.node import salvage
-from objstore.node.commit import SHORTAGES, shortage
-from objstore.node.journal import FOLDER, files_in, path_of
+from objstore.node.commit import shortage
+from objstore.node.journal import FOLDER, GAP, files_in, path_of
 from objstore.node.journal_format import HEADER_BYTES, NO_FLOOR, Damage, Drop, Forget, Header, Value
-from objstore.ports import Buffer, Disk
+from objstore.ports import SHORTAGES, Buffer, Disk
 from objstore.wire.messages import Ok, RecDone, RecPull, RecPulled, Reply
 
 logger = logging.getLogger(__name__)
@@ -75,7 +75,7 @@ class Life:
             for found in form.walk(read, size, header.salt, self.damage):
                 self._take(number, found)
         missing = len(set(range(self.numbers[0], self.numbers[-1] + 1)).difference(self.numbers))
-        self.damage.places += missing
+        self.damage.places += missing or GAP in self.numbers
 
     def _header(self, read: Callable[[int, int], bytes], size: int) -> Header | None:
         try:

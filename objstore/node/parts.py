@@ -77,14 +77,14 @@ def recover(
         room,
         commits.failed,
     )
-    registers = RegisterStore(kv, commits, space, partitions, Changed(life))
+    registers = RegisterStore(kv, records, commits, space, partitions, Changed(life))
     lists = RegisterLists(registers, kv, commits, Pace(quick_s, clock.monotonic))
     fragments = FragmentStore(kv, volumes, commits, space, clock, found.cluster_id, partitions, life)
     reads = Reads(fragments, volumes, Pace(quick_s, clock.monotonic), Pace(quick_s, clock.monotonic))
     ahead = records.recover(kv)
-    if ahead:
-        indexed = [write for record in ahead if isinstance(record, Indexed) for write in record.writes]
-        commits.catch_up([*register_rows.caught_up(kv, ahead), *indexed])
+    if ahead.records:
+        indexed = [write for record in ahead.records if isinstance(record, Indexed) for write in record.writes]
+        commits.catch_up([*register_rows.caught_up(kv, *ahead), *indexed])
     lost.recover()
     registers.recover()
     fragments.recover()

@@ -16,12 +16,12 @@ from functools import partial
 from objstore.model import limits
 from objstore.model.errors import Corrupt, InvalidRequest, ObjstoreError
 from objstore.model.filepart import FilePart
-from objstore.node.commit import SHORTAGES, shortage
+from objstore.node.commit import shortage
 from objstore.node.fragments import INLINE_IO_MAX, FragmentStore, name_of, on_disk
 from objstore.node.index import Held
 from objstore.node.pace import Pace
 from objstore.node.volumes import DIRECT_BYTES_MIN, Volumes
-from objstore.ports import Buffer, File, Payload
+from objstore.ports import SHORTAGES, Buffer, File, Payload
 from objstore.wire.messages import FragHead, FragRead, Ok, Reply
 
 MISSES = 2  # such reads of the same bytes; the next one brings them in

@@ -12,6 +12,7 @@ import msgspec
 from objstore.node import register_rows as rows
 from objstore.node.journal_format import encode_promise, encode_value, value_length
 from objstore.node.register_rows import Held
+from objstore.node.spots import Pointing
 from objstore.ports import Write
 from objstore.register.acceptor import EMPTY, NONE
 from objstore.register.scan import hash_of
@@ -75,11 +76,12 @@ class Totals:
         return Whole(_WHOLE.pack(self.counts[partition], self.digests[partition]), self.changes[partition])
 
 
-def stored(steps: Sequence[Step]) -> tuple[list[Write], list[bytes], bool]:
-    """Their rows, their records in the journal, and whether the rows can be made again from these. What is forgotten
-    has no record here."""
+def stored(steps: Sequence[Step], told: Sequence[bytes]) -> tuple[list[Write], list[Pointing], list[bytes], bool]:
+    """Their rows, their records in the journal, and whether the rows can be made again from these. `told`: the records
+    of those that are forgotten."""
     writes: list[Write] = []
-    records: list[bytes] = []
+    pointing: list[Pointing] = []
+    records = list(told)
     is_light = True
     for step in steps:
         place, before, after = step.place, step.before, step.after
@@ -88,15 +90,20 @@ def stored(steps: Sequence[Step]) -> tuple[list[Write], list[bytes], bool]:
             writes += rows.removal(place, before)
             is_light = False
             continue
-        writes += rows.writes_for(place, after, before)
         if ballots.accepted == before.acceptor.accepted:
-            records.append(encode_promise(step.partition, place[2:], ballots.promised))
+            record, own = encode_promise(step.partition, place[2:], ballots.promised), None
         else:
             record = encode_value(
                 step.partition, step.tag, place[2:], ballots.accepted, after.listing, after.state, after.data
             )
-            records.append(record)
-    return writes, records, is_light
+            own = len(records)
+        records.append(record)
+        made = rows.writes_for(place, after, before)
+        if after.points:
+            table, key, row = made.pop(0)
+            pointing.append((table, key, row or b"", own))
+        writes += made
+    return writes, pointing, records, is_light
 
 
 def _length(key: bytes, held: Held) -> int:

@@ -82,7 +82,7 @@ def scan_page(kv: Scans, values: KV, request: RegScan) -> RegScanned:
             return RegScanned(names, bytes(ballots), listings, states, True)
         accepted, listing = row.accepted, row.listing
         if request.with_state:
-            held = rows.complete(values, row, with_data=False)
+            held = rows.complete(values, row, None)
             if held.acceptor.accepted == NONE:
                 continue  # dropped since
             accepted, listing = held.acceptor.accepted, held.listing
@@ -204,7 +204,7 @@ def blank_ones(kv: KV, request: RegBlanks) -> RegBlank:
     return RegBlank([partition for partition in request.partitions if partition in blank])
 
 
-def pull_page(kv: KV, request: RegPull) -> tuple[RegPulled, bytes]:
+def pull_page(kv: KV, journal: rows.Values, request: RegPull) -> tuple[RegPulled, bytes]:
     """With `ballots_only` the lists of listings, states and lengths stay empty; only then are promises given."""
     fence = rows.read_fence(kv, request.partition)  # before the floor and the rows, see objstore.node.registers
     floor = rows.read_floor(kv, request.partition)
@@ -229,7 +229,7 @@ def pull_page(kv: KV, request: RegPull) -> tuple[RegPulled, bytes]:
             break
         accepted = row.accepted
         if not request.ballots_only:
-            held = rows.complete(kv, row, with_data=True)
+            held = rows.complete(kv, row, journal)
             if held.acceptor.accepted == NONE:
                 continue  # dropped since
             accepted = held.acceptor.accepted

@@ -1,7 +1,7 @@
 """How the registers of an acceptor lie in the key-value store: rows, keys, and exact byte order over them.
 
-    reg      place of the register  -> ballots, listing, small state
-    inline   place of the register  -> ballot, large state, data: whatever a scan should not have to read
+    reg      place of the register  -> ballots, listing, small state; for long data their spot in the record journal
+    inline   place of the register  -> ballot, large state, short data: whatever a scan should not have to read
     fence    partition              -> tag
     floor    partition              -> ballot
 
@@ -17,7 +17,7 @@ import hashlib
 import heapq
 import struct
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -25,9 +25,10 @@ from msgspec.structs import replace
 from objstore.model.errors import Corrupt
 from objstore.node.index import PAGE as PAGE
 from objstore.node.index import rows_of, successor
-from objstore.node.journal_format import Promise, Record, Value, value_length
+from objstore.node.journal_format import SPOT, Promise, Record, Value, value_length
 from objstore.node.overlaid import NONE_AHEAD, Ahead, row_of
 from objstore.node.sealed import SealedKV
+from objstore.node.spots import spot_of
 from objstore.ports import KV, DamagedKV, Rows, Scans, Write
 from objstore.register.acceptor import EMPTY, NONE, AcceptorState
 
@@ -38,9 +39,10 @@ FLOOR = "floor"
 TABLES = (REG, INLINE, FENCE, FLOOR)
 
 STATE_IN_ROW_MAX = 1024  # above, the state moves to `inline`: scans and promises then skip it
+DATA_IN_INDEX_MAX = 512  # longer data stay in the journal alone: in the index 4 KiB would take two pages more
 CUT = 480  # places up to here are stored as they are
 _HASH = 16  # of a longer one follow this many bytes of hash: 496 bytes, so never equal to a whole place
-_FORMAT = 1
+_WHOLE, _POINTING = _FORMATS = 1, 2  # of a row: the second ends with a spot
 _ROW = struct.Struct(">B16s16sIIIH")  # format, promised, accepted, lengths of listing, state, data, and long place
 _HEAD = struct.Struct(">B16x16sI")  # of a row: format, accepted, length of listing
 _PARTITION = struct.Struct(">H")
@@ -56,14 +58,26 @@ class Held(msgspec.Struct, frozen=True, gc=False):
     listing: bytes
     state: bytes
     data: bytes
-    unread: int = 0  # bytes of data, if these were left in the store
+    unread: int = 0  # bytes of data, if these were left on the disk
+    is_former: bool = False  # long data that are in `inline`, as in a data folder of format 1
+
+    @property
+    def points(self) -> bool:
+        """Its data are in the journal alone."""
+        return (self.unread or len(self.data)) > DATA_IN_INDEX_MAX and not self.is_former
 
     @property
     def has_inline(self) -> bool:
-        return bool(self.data or self.unread) or len(self.state) > STATE_IN_ROW_MAX
+        return len(self.state) > STATE_IN_ROW_MAX or (bool(self.data or self.unread) and not self.points)
 
 
 NOTHING = Held(EMPTY, b"", b"", b"")
+
+
+class Values(Protocol):
+    """The record journal."""
+
+    def value_at(self, spot: bytes, length: int) -> Value | None: ...
 
 
 class Row(NamedTuple):
@@ -76,6 +90,7 @@ class Row(NamedTuple):
     state: bytes  # b"" when it is in `inline`
     state_length: int
     data_length: int
+    spot: bytes  # b"" when it has no data, or those are in `inline`
 
     @property
     def is_written(self) -> bool:
@@ -88,7 +103,7 @@ class Row(NamedTuple):
 
     @property
     def has_inline(self) -> bool:
-        return self.data_length > 0 or self.state_length > STATE_IN_ROW_MAX
+        return (self.data_length > 0 and not self.spot) or self.state_length > STATE_IN_ROW_MAX
 
 
 def place_of(partition: int, key: bytes) -> bytes:
@@ -103,13 +118,15 @@ def stored_key(place: bytes) -> bytes:
 
 
 def writes_for(place: bytes, held: Held, previous: Held) -> list[Write]:
-    """Rows that turn `previous` into `held`. A new promise alone leaves `inline` as it is."""
+    """Rows that turn `previous` into `held`. If that `points`, the first of them lacks its spot. A new promise alone
+    leaves `inline` as it is."""
     key, ballots, state, data = stored_key(place), held.acceptor, held.state, held.data
     long_place = place if len(place) > CUT else b""
     in_row, in_inline = (b"", state) if len(state) > STATE_IN_ROW_MAX else (state, b"")
     data_length = held.unread or len(data)
+    row_format, data = (_POINTING, b"") if held.points else (_WHOLE, data)
     head = _ROW.pack(
-        _FORMAT, ballots.promised, ballots.accepted, len(held.listing), len(state), data_length, len(long_place)
+        row_format, ballots.promised, ballots.accepted, len(held.listing), len(state), data_length, len(long_place)
     )
     writes: list[Write] = [(REG, key, b"".join((head, long_place, held.listing, in_row)))]
     if ballots.accepted != previous.acceptor.accepted:
@@ -138,14 +155,15 @@ def removing(kv: KV, partition: int) -> list[Write]:
 
 
 def unpack(key: bytes, raw: bytes) -> Row:
-    if len(raw) < _ROW.size or raw[0] != _FORMAT:
+    if len(raw) < _ROW.size or raw[0] not in _FORMATS:
         raise Corrupt(f"a register row has format {raw[:1].hex()}, which this release does not know")
     _, promised, accepted, listing_length, state_length, data_length, place_length = _ROW.unpack_from(raw)
     at = _ROW.size
     place = raw[at : at + place_length] if place_length else key
     at += place_length
     listing = raw[at : at + listing_length]
-    return Row(place, promised, accepted, listing, raw[at + listing_length :], state_length, data_length)
+    end = len(raw) - SPOT.size if raw[0] == _POINTING else len(raw)
+    return Row(place, promised, accepted, listing, raw[at + listing_length : end], state_length, data_length, raw[end:])
 
 
 class Written(NamedTuple):
@@ -195,7 +213,7 @@ def _columns(found: Rows, limit: int, *, is_all: bool, with_listings: bool) -> W
         if len(place) > CUT or len(raw) < start:
             return None
         row_format, ballot, length = head(raw)
-        if row_format != _FORMAT:
+        if row_format not in _FORMATS:
             return None
         if ballot != NONE:
             places.append(place)
@@ -209,37 +227,45 @@ def _columns(found: Rows, limit: int, *, is_all: bool, with_listings: bool) -> W
     return page
 
 
-def load(kv: KV, place: bytes, *, ahead: Ahead = NONE_AHEAD, with_data: bool = True) -> Held:
-    """The durable register; rows of `ahead` pass those of the store."""
-    return _held(kv, place, None, with_data, ahead)
+def load(kv: KV, place: bytes, journal: Values | None, *, ahead: Ahead = NONE_AHEAD) -> Held:
+    """The durable register; without `journal` its data stay unread. Rows of `ahead` pass those of the store."""
+    return _held(kv, place, None, journal, ahead)
 
 
-def caught_up(kv: KV, records: Iterable[Record]) -> list[Write]:
+def caught_up(kv: KV, records: Iterable[Record], spots: Iterable[bytes]) -> list[Write]:
     """Rows that follow from promises and values of the journal, which are told in the order in which they were made."""
     before: dict[bytes, Held] = {}
     after: dict[bytes, Held] = {}
-    for record in records:
+    lies: dict[bytes, bytes] = {}
+    for record, spot in zip(records, spots, strict=True):
         if not isinstance(record, Promise | Value):
             continue
         place = place_of(record.partition, record.key)
         if place not in after:
-            before[place] = after[place] = load(kv, place, with_data=False)
+            before[place] = after[place] = load(kv, place, None)
         promised, accepted, ballot = after[place].acceptor.promised, after[place].acceptor.accepted, record.ballot
         if isinstance(record, Value) and ballot > accepted:
             state = AcceptorState(max(promised, ballot), ballot)
-            after[place] = Held(state, record.listing, record.state, record.data)
+            after[place], lies[place] = Held(state, record.listing, record.state, record.data), spot
         elif isinstance(record, Promise) and ballot > promised:
             after[place] = replace(after[place], acceptor=AcceptorState(ballot, accepted))
-    return [write for place, held in after.items() for write in writes_for(place, held, before[place])]
+    writes: list[Write] = []
+    for place, held in after.items():
+        (table, key, row), *others = writes_for(place, held, before[place])
+        if row and held.points:
+            row += lies.get(place) or spot_of(kv.get(table, key))
+        writes += (table, key, row), *others
+    return writes
 
 
-def complete(kv: KV, row: Row, *, with_data: bool) -> Held:
-    """The register of a row that was read before; newer if it has changed since."""
-    return _held(kv, row.place, row, with_data, NONE_AHEAD)
+def complete(kv: KV, row: Row, journal: Values | None) -> Held:
+    """As `load`, of a row that was read before; newer if it has changed since."""
+    return _held(kv, row.place, row, journal, NONE_AHEAD)
 
 
-def _held(kv: KV, place: bytes, row: Row | None, with_data: bool, ahead: Ahead) -> Held:
-    """A commit may come between the reads of the two tables; the ballot in both tells, and then we read again.
+def _held(kv: KV, place: bytes, row: Row | None, journal: Values | None, ahead: Ahead) -> Held:
+    """A commit may come between the reads of the two tables, or compaction before that of the journal; then we read
+    again.
 
     Without `ahead`: a promise that waits there goes with the inline row of the store, and when that is another one,
     a commit has put into the store what waits and more, though its news has not come yet.
@@ -253,19 +279,29 @@ def _held(kv: KV, place: bytes, row: Row | None, with_data: bool, ahead: Ahead) 
             row = unpack(key, raw)
             if row.place != place:
                 raise Corrupt("a register row holds another key than the one it is stored under")
-        state_is_large = row.state_length > STATE_IN_ROW_MAX
-        if not state_is_large and not (with_data and row.data_length):
-            return Held(AcceptorState(row.promised, row.accepted), row.listing, row.state, b"", row.data_length)
-        inline = row_of(kv, ahead, INLINE, key)
-        if inline is not None and inline.startswith(row.accepted):
-            end = 16 + row.state_length if state_is_large else 16
-            state = inline[16:end] if state_is_large else row.state
-            data = inline[end:] if with_data else b""
-            return Held(
-                AcceptorState(row.promised, row.accepted), row.listing, state, data, row.data_length - len(data)
-            )
+        found = _rest_of(row, kv, key, journal, ahead)
+        if found is not None:
+            state, data = found
+            ballots, unread = AcceptorState(row.promised, row.accepted), row.data_length - len(data)
+            return Held(ballots, row.listing, state, data, unread, row.data_length > DATA_IN_INDEX_MAX and not row.spot)
         row, ahead = None, NONE_AHEAD
     raise DamagedKV("a register has lost its inline value")
+
+
+def _rest_of(row: Row, kv: KV, key: bytes, journal: Values | None, ahead: Ahead) -> tuple[bytes, bytes] | None:
+    """Its state and data. None: what is found is not of this row."""
+    if journal is not None and row.spot:
+        value = journal.value_at(row.spot, row.record_length)
+        is_right = value is not None and value.ballot == row.accepted and value.key == row.place[2:]
+        return (value.state, value.data) if value is not None and is_right else None
+    state_is_large = row.state_length > STATE_IN_ROW_MAX
+    if not state_is_large and (journal is None or not row.data_length):
+        return row.state, b""
+    inline = row_of(kv, ahead, INLINE, key)
+    if inline is None or not inline.startswith(row.accepted):
+        return None
+    end = 16 + row.state_length if state_is_large else 16
+    return inline[16:end] if state_is_large else row.state, inline[end:] if journal is not None else b""
 
 
 def reservation(partition: int, ballot: bytes) -> list[Write]:
@@ -274,7 +310,7 @@ def reservation(partition: int, ballot: bytes) -> list[Write]:
 
 
 def read_reserved(kv: KV, partition: int) -> bytes:
-    return load(kv, place_of(partition, b""), with_data=False).acceptor.promised
+    return load(kv, place_of(partition, b""), None).acceptor.promised
 
 
 def read_fence(kv: KV, partition: int) -> int:

@@ -75,8 +75,11 @@ _Answer = tuple[Reply, Buffer]
 class RegisterStore:
     names: Names  # from `recover` on
 
-    def __init__(self, kv: KV, commits: GroupCommit, space: Space, partitions: int, changed: Changed) -> None:
+    def __init__(
+        self, kv: KV, journal: rows.Values, commits: GroupCommit, space: Space, partitions: int, changed: Changed
+    ) -> None:
         self._kv = kv
+        self._journal = journal
         self._commits = commits
         self._space = space
         self.partitions = partitions
@@ -249,7 +252,7 @@ class RegisterStore:
     async def pull(self, request: RegPull, payload: Buffer) -> _Answer:
         self._fence(request.partition)
         await self._commits.flush()
-        return await asyncio.get_running_loop().run_in_executor(None, pull_page, self._kv, request)
+        return await asyncio.get_running_loop().run_in_executor(None, pull_page, self._kv, self._journal, request)
 
     async def blanks(self, request: RegBlanks, payload: Buffer) -> _Answer:
         await self._commits.flush()
@@ -417,7 +420,7 @@ class RegisterStore:
         """Without `with_data` its data may be missing."""
         held = self._recent.get(place, with_data=with_data)
         if held is None:
-            held = rows.load(self._kv, place, ahead=self._commits.ahead, with_data=with_data)
+            held = rows.load(self._kv, place, self._journal if with_data else None, ahead=self._commits.ahead)
             if held is not NOTHING:
                 self._recent.keep(place, held)
         return held
@@ -434,9 +437,9 @@ class RegisterStore:
 
     def _put(self, steps: list[Step], told: Sequence[bytes] = ()) -> asyncio.Future[None]:
         """Queue them; `told`: the records of those that forget. Counts and digests follow once they are durable."""
-        writes, records, light = stored(steps)
+        writes, pointing, records, light = stored(steps, told)
         done = self._commits.submit(
-            writes, records=[*told, *records], light=light, settled=partial(self._settled, steps)
+            writes, records=records, pointing=pointing, light=light, settled=partial(self._settled, steps)
         )
         for step in steps:
             self._queued[step.place] = step.after

@@ -1,9 +1,9 @@
 """What the scrub reads back, each thing with the checks that it has.
 
 - Rows of the index: their seals (INV-16). One that does not verify ends the node, which comes back without the index.
-  LMDB maps its file, so most of what is read comes from the page cache. Each start reads all but the
-  inline data too.
-- Records of the journal: their checksums. A damaged journal is written again from the index, as at a start.
+  LMDB maps its file, so most of what is read comes from the page cache. Each start reads all but `inline` too.
+- Records of the journal: their checksums, and that none is missing at the end of a file. A damaged journal is written
+  again, as at a start; where it has lost the bytes of a small object, that ends the node as a damaged row does.
 - Fragments: each one that the index names, from the medium as far as the system lets us: that it lies there, is the
   one it should be, and every checksum of it. What is wrong goes to quarantine, the survey misses it, and repair makes
   it anew.
@@ -16,16 +16,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
-from objstore.model.errors import Corrupt, NotFound
+from objstore.model.errors import NotFound
+from objstore.model.limits import MIB
 from objstore.model.scrubbing import ScrubFound, ScrubMode
-from objstore.node import journal_format as form
-from objstore.node.commit import SHORTAGES
 from objstore.node.compaction import Compactor
 from objstore.node.fragments import FragmentStore
 from objstore.node.journal import Journal
-from objstore.node.journal_format import HEADER_BYTES
+from objstore.node.journal_format import HEADER_BYTES, SPOT, Damage, Found
 from objstore.node.scrub import Step
 from objstore.node.stored import How
 from objstore.node.volumes import Volumes
@@ -34,6 +33,7 @@ from objstore.ports import BLOCK, KV, padded
 logger = logging.getLogger(__name__)
 
 ROWS = 1024  # looked at in one step
+RECORD_BYTES = 4 * MIB  # ... and of the journal
 FRAGMENTS = 64  # looked up at a time
 
 
@@ -63,7 +63,7 @@ class IndexRows:
 
 
 class JournalRecords:
-    """A file of the journal per step."""
+    """A part of a file per step. Where it has got to is the spot of the next record, or the number of a whole file."""
 
     def __init__(self, journal: Journal, compactor: Compactor) -> None:
         self._journal = journal
@@ -74,37 +74,24 @@ class JournalRecords:
 
     async def step(self, at: bytes, mode: ScrubMode) -> Step | None:
         journal = self._journal
-        number = max(journal.first, int.from_bytes(at, "big") + 1)
+        following = SPOT.unpack(at) if len(at) == SPOT.size else (int.from_bytes(at) + 1, HEADER_BYTES)
+        number, start = max(following, (journal.first, HEADER_BYTES))
         if mode == "quick" or journal.incomplete or number > journal.number:
             return None
-        size, damage = await asyncio.get_running_loop().run_in_executor(
-            None, self._walk, number, journal.end_of(number)
-        )
-        following = number.to_bytes(4, "big")
-        if not damage or number < journal.first:  # compaction removed it meanwhile
-            return Step(following, size)
+        size, damage = journal.size_of(number), Damage()
+        records = journal.walk(number, damage, start)
+        end = await asyncio.get_running_loop().run_in_executor(None, _first_end, records, start + RECORD_BYTES)
+        step = Step(SPOT.pack(number, end) if end else number.to_bytes(4), max(0, (end or size) - start))
+        if not damage.places or number < journal.first:  # compaction removed it meanwhile
+            return step
         logger.error("The record journal is damaged (file %d); it is written again from the index", number)
         await self._compactor.distrust()
-        return Step(following, size, ScrubFound(records=damage))
+        return step._replace(found=ScrubFound(records=damage.places))
 
-    def _walk(self, number: int, end: int | None) -> tuple[int, int]:
-        """Blocking. Bytes that were looked at, and damaged places. `end`: None = that of the file."""
-        damage = form.Damage()
-        try:
-            file, size, salt = self._journal.open_file(number)
-            if end is not None and size < end:
-                return size, 1
-            size = size if end is None else end
-            file.uncache(0, size)
-            for _ in form.walk(file.pread, size, salt, damage):
-                pass
-            file.uncache(HEADER_BYTES, size)
-        except (OSError, Corrupt) as error:
-            if isinstance(error, OSError) and error.errno in SHORTAGES:
-                raise
-            logger.info("file %d of the record journal cannot be read: %s", number, error)
-            return 0, 1
-        return size, damage.places
+
+def _first_end(records: Iterable[Found], least: int) -> int | None:
+    """Blocking. Of the first one that ends there or later."""
+    return next((found.end for found in records if found.end >= least), None)
 
 
 class Fragments:

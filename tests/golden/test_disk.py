@@ -143,6 +143,7 @@ def read_mirror(raw: bytes) -> object:
 
 
 IDENTITY = identity.Identity(NODE, CLUSTER, 10)
+IDENTITY_2 = identity.Identity(NODE, CLUSTER, 10, identity.FORMAT)
 KEPT = Kept(41, 3.0, {"cluster": b"\0" * 8 + b"{}", "map": b"\0" * 8 + b"map"})
 JOURNAL = journal_format.Header(CLUSTER, NODE, 7, SALT)
 WRITES = [("frag", b"new", b"row"), ("part", b"gone", None)]
@@ -159,11 +160,14 @@ RECORDS: dict[str, tuple[object, bytes]] = {
 }
 PLACE = register_rows.place_of(3, KEY)
 ((_, STORED_KEY, REGISTER_ROW),) = register_rows.writes_for(PLACE, HELD, register_rows.NOTHING)
+SPOT = journal_format.SPOT.pack(7, 4096)
+POINTING = register_rows.writes_for(PLACE, msgspec.structs.replace(HELD, data=bytes(4096)), register_rows.NOTHING)[0][2]
 FRAGMENT = index.Held(3, Extent(2, 8192, 1234), 99, 1700)
 
 # name -> (what it is, its bytes, how it is read back)
 KINDS: dict[str, tuple[object, bytes, Callable[[bytes], object]]] = {
     "identity": (IDENTITY, identity._encode(IDENTITY), lambda raw: identity._parse(raw, "here")),
+    "identity-2": (IDENTITY_2, identity._encode(IDENTITY_2), lambda raw: identity._parse(raw, "here")),
     "coordinator": (KEPT, mirrored(KEPT), read_mirror),
     "map": (MAP, encode_map(MAP), decode_map),
     "envelope": (HEADER, envelope.encode_header(HEADER), lambda raw: envelope.decode_header(raw)[0]),
@@ -171,6 +175,11 @@ KINDS: dict[str, tuple[object, bytes, Callable[[bytes], object]]] = {
     "register-row": (
         register_rows.unpack(STORED_KEY, REGISTER_ROW or b""),
         REGISTER_ROW or b"",
+        lambda raw: register_rows.unpack(STORED_KEY, raw),
+    ),
+    "register-row-2": (
+        register_rows.Row(PLACE, HIGH.pack(), LOW.pack(), b"listing", b"state", 5, 4096, SPOT),
+        (POINTING or b"") + SPOT,
         lambda raw: register_rows.unpack(STORED_KEY, raw),
     ),
     "object": (STATE, encode(STATE), lambda raw: decode(raw, KeyState)),

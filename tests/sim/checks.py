@@ -107,7 +107,7 @@ def written_on(machine: SimNode) -> Iterator[tuple[bytes, register_rows.Held]]:
         if table == register_rows.REG and raw is not None:
             places[register_rows.unpack(key, raw).place] = None
     for place in places:
-        held = register_rows.load(machine.rows, place, ahead=commits.ahead)
+        held = register_rows.load(machine.rows, place, commits._journal, ahead=commits.ahead)
         if held.acceptor.accepted != ZERO:
             yield place, held
 

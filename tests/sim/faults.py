@@ -14,7 +14,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from objstore.model.errors import Fatal
-from objstore.node import damage, index
+from objstore.node import compaction, damage, index
+from objstore.node.journal import path_of
+from objstore.node.journal_format import HEADER_BYTES
 from objstore.node.register_rows import INLINE
 from objstore.node.service import INDEX
 from objstore.node.volumes import Extent, is_beyond, volume_path
@@ -68,6 +70,7 @@ class Faults:
             "eio": self._eio,
             "rot": self._rot_one,
             "rows": self._rot_rows,
+            "records": self._rot_records,
             "cut": self._cut,
             "wipe": self._wipe,
             "index": self._wipe,
@@ -302,6 +305,28 @@ class Faults:
             await self._come_back(machine)
         if machine.service.id != former:
             self._note(f"{machine.name} begins a new life")
+        return await self._whole_again(machine)
+
+    async def _rot_records(self, fault: Fault) -> bool:
+        """Bytes of the record journal rot. It is written again, or the node ends as it has lost a small object."""
+        if not await self._may_destroy(fault.who):
+            return False
+        machine, chance = self._machine(fault.who), self.cluster.random
+        self._weak[machine.name] = self._away[machine.name] = None
+        service = machine.service
+        assert service is not None
+        journal = service._commits._journal
+        for _ in range(int(fault.amount)):
+            number = chance.randint(journal.first, journal.number)
+            machine.disk.flip(path_of(service.id, number), chance.randrange(HEADER_BYTES, journal.size_of(number)))
+        self._note(f"{int(fault.amount)} bytes rot in the journal of {machine.name}")
+        await asyncio.sleep(fault.seconds)
+        if machine.up:
+            await service._compactor.distrust()  # as its scrub would
+        await asyncio.sleep(3 * compaction.PAUSE_S)
+        assert not (machine.up and journal.incomplete)
+        self._note(f"{machine.name} {'has written it again' if machine.up else 'begins a new life'}")
+        await self._come_back(machine)
         return await self._whole_again(machine)
 
     async def _whole_again(self, machine: SimNode) -> bool:

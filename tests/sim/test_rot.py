@@ -1,4 +1,4 @@
-"""Rows of the indexes rot, on m nodes or on all: no client hears a wrong word; the cluster heals or is recovered."""
+"""Indexes or journals rot, on m nodes or on all: no client hears a wrong word; the cluster heals or is recovered."""
 
 from __future__ import annotations
 
@@ -25,13 +25,12 @@ from tests.sim.test_recover import lose_power, recover, start_all, start_gateway
 from tests.sim.workload import Workload, make_bucket
 
 
-def rotten(seed: int) -> Plan:
+def rotten(seed: int, what: str) -> Plan:
     """m nodes, one after the other or at once, in the middle of the work."""
     plan, chance = quiet(seed), random.Random(f"rot {seed}")
     names = chance.sample([f"n{i + 1}" for i in range(plan.nodes)], plan.code.m)
     faults = [
-        Fault(chance.uniform(2.0, 5.0), "rows", name, chance.choice((0.5, 4.0)), chance.choice((1, 20)))
-        for name in names
+        Fault(chance.uniform(2.0, 5.0), what, name, chance.choice((0.5, 4.0)), chance.choice((1, 20))) for name in names
     ]
     return replace(plan, faults=tuple(faults), pause_s=2.0, network=NetworkFaults(loss=chance.choice((0.0, 0.01))))
 
@@ -44,6 +43,10 @@ async def _rotten(plan: Plan) -> tuple[list[str], list[str]]:
         work = Workload(cluster, plan.keys, plan.clients, plan.operations, plan.pause_s)
         faults = Faults(cluster, plan)
         await make_bucket(cluster, work.bucket)
+        await make_bucket(cluster, "small")
+        small = {f"k{number}": cluster.random.randbytes(3000) for number in range(4)}  # in journals alone (INV-36)
+        for key, content in small.items():
+            await cluster.engines[0].put_object("small", key, body(content), len(content), {})
         async with asyncio.TaskGroup() as group:
             group.create_task(work.run())
             group.create_task(uploads.upload(work))
@@ -52,16 +55,18 @@ async def _rotten(plan: Plan) -> tuple[list[str], list[str]]:
         left = await cluster.converged(180.0)
         await work.final_reads()
         wrong = [f"the cluster does not heal: {left}"] if left else []
+        wrong += [f"{key} is wrong" for key in small if await get(cluster.engines[-1], "small", key) != small[key]]
         for machine in cluster.machines:
             wrong += journal_differs(machine, cluster.cluster_id)
         return wrong + work.history.judge(), faults.log
 
 
 @pytest.mark.parametrize("first", first_of(1, range(0, 24, 4)))
-def test_rows_rot_under_load(first: int) -> None:
+@pytest.mark.parametrize("what", ["rows", "records"])
+def test_rot_under_load(what: str, first: int) -> None:
     noticed = 0
     for seed in range(first, first + 4):
-        plan = rotten(seed)
+        plan = rotten(seed, what)
         with small_sizes():
             (wrong, log), _ = run(lambda plan=plan: _rotten(plan), seed)  # type: ignore[misc]
         assert not wrong, f"seed {seed}:\n" + "\n".join([*wrong, *log])

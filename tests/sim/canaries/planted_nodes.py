@@ -209,9 +209,33 @@ CANARIES = (
     Canary(
         "the journal is not caught up with",
         PARTS,
-        (Edit("*register_rows.caught_up(kv, ahead), ", ""),),
+        (Edit("*register_rows.caught_up(kv, *ahead), ", ""),),
         "pytest tests/unit/node/test_ahead.py",
         "INV-12: promises and values whose rows waited are gone after a power cut",
+    ),
+    Canary(
+        "a promise takes the spot from before its batch",
+        "objstore.node.spots",
+        (Edit("latest.get((table, key)) or spot_of", "spot_of"),),
+        "pytest tests/unit/node/test_spots.py",
+        "INV-36: a row points to the bytes of the value before",
+        limit=1,
+    ),
+    Canary(
+        "moved without its row",
+        "objstore.node.compaction",
+        (Edit("for _, record in values], pointing)", "for _, record in values])"),),
+        "pytest tests/unit/node/test_spots.py",
+        "INV-36: a file of the journal goes while rows point into it",
+        limit=1,
+    ),
+    Canary(
+        "room made of what is pointed to",
+        "objstore.node.compaction",
+        (Edit("await self._moved(is_whole=False) is None", "False"),),
+        "pytest tests/unit/node/test_journal_faults.py",
+        "INV-36: a full node that writes its journal again drops the only copy that it has of small objects",
+        limit=1,
     ),
     Canary(
         "rows that wait hide those of a running commit",
@@ -223,7 +247,7 @@ CANARIES = (
     Canary(
         "rows that wait pass those that cannot",
         COMMIT,
-        (Edit("self._kv.commit([*ahead, *writes, appended.row,", "self._kv.commit([*writes, appended.row,"),),
+        (Edit("self._kv.commit([*ahead, *writes, *appended.rows,", "self._kv.commit([*writes, *appended.rows,"),),
         "pytest tests/unit/node/test_ahead.py",
         "INV-12: the end of the journal is committed without the rows that waited before it",
     ),
@@ -266,8 +290,8 @@ CANARIES = (
         IDENTITY,
         (
             Edit(
-                "    identity = Identity(fresh_id, cluster_id, partition_bits)",
-                "    identity = Identity(filed.node_id if filed else fresh_id, cluster_id, partition_bits)",
+                "    identity = Identity(fresh_id,",
+                "    identity = Identity(filed.node_id if filed else fresh_id,",
             ),
         ),
         "ambush amnesia",

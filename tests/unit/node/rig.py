@@ -16,7 +16,7 @@ from objstore.model.filepart import FilePart
 from objstore.model.ids import BlobId
 from objstore.model.manifest import FragmentId
 from objstore.node.index import QUARANTINE, Held, copies_of, find, pack, partition_of
-from objstore.node.journal import FOLDER
+from objstore.node.journal import FOLDER, Journal
 from objstore.node.register_rows import INLINE
 from objstore.node.sealed import SealedKV
 from objstore.node.service import COUNTED, TABLES, NodeService, open_node
@@ -95,6 +95,11 @@ class Rig:
     def durable_rows(self) -> Scans:
         """With those that wait for the store, in the node that was opened last."""
         return self._node._commits.laid_over()
+
+    @property
+    def journal(self) -> Journal:
+        """Of the node that was opened last."""
+        return self._node._commits._journal
 
     @property
     def journal_bytes(self) -> int:

@@ -416,16 +416,16 @@ def test_fragments_go_though_the_rows_that_wait_find_no_room(monkeypatch: pytest
         await accept(node, b"first", 1)
         await level(node)
         rig.sim_kv.capacity = rig.sim_kv.used + 200
-        await accept(node, b"a", 2, bytes(5000))
+        await accept(node, b"a", 2, bytes(500))
         await asyncio.sleep(0.05)
         with pytest.raises(Corrupt):
             await ask(node, FragVerify(rotten.pack()))
         assert await ask(node, FragDelete(P, fragment.pack())) == Ok()
         assert node.stats().fragments == 0
-        assert node._commits.ahead and len(await fetch(node, RegRead(P, TAG, key(b"a"), True))) == 5000
+        assert node._commits.ahead and len(await fetch(node, RegRead(P, TAG, key(b"a"), True))) == 500
         rig.sim_kv.capacity = None
         node = await after_power_cut(rig)
-        assert len(await fetch(node, RegRead(P, TAG, key(b"a"), True))) == 5000 and node.stats().fragments == 0
+        assert len(await fetch(node, RegRead(P, TAG, key(b"a"), True))) == 500 and node.stats().fragments == 0
         await node.close()
 
     run(main())

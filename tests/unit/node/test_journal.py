@@ -54,7 +54,7 @@ def told_by_rows(rig: Rig) -> Told:
     found: Told = {}
     for row in rows.all_rows(rig.rows):
         if row.is_written:
-            held = rows.load(rig.rows, row.place)
+            held = rows.load(rig.rows, row.place, rig.journal)
             partition = int.from_bytes(row.place[:2], "big")
             found[partition, row.place[2:]] = held.acceptor.accepted, held.listing, held.state, held.data
     return found

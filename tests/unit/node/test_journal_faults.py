@@ -176,17 +176,26 @@ async def _accept(node: NodeService, number: int, time: int, data: bytes) -> Non
     await ask(node, RegAccept(number % 16, 2, key(b"%06d" % number), ballot(time), data[:1], b"s"), data)
 
 
+async def _fill_and_lose_a_file(rig: Rig) -> NodeService:
+    """One that no row points to. Each of the others has values that the index has too, and some that it has not."""
+    node = await _small_node(rig)
+    for number in range(330):
+        if number % 2 and rig.journal.number > 3:
+            await _accept(node, number, 1, b"d" * 8000)
+        else:
+            await ask(node, RegAccept(number % 16, 2, key(b"%06d" % number), ballot(1), b"l", b"s" * 8000))
+    assert node.report().level == "ok" and rig.sim_disk.space()[0] < SMALL * 0.4
+    await node.close()
+    rig.disk.unlink(path_of(node.id, 2))
+    return node
+
+
 def test_a_journal_that_takes_most_of_the_disk_is_written_again_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "STEP_BYTES", 16 * KIB)  # as the disk is small
 
     async def main() -> None:
         rig = Rig()
-        node = await _small_node(rig)
-        for number in range(330):
-            await _accept(node, number, 1, b"d" * 8000)
-        assert node.report().level == "ok" and rig.sim_disk.space()[0] < SMALL * 0.4
-        await node.close()
-        rig.disk.unlink(path_of(node.id, 2))
+        await _fill_and_lose_a_file(rig)
         node = await _small_node(rig)
         await asyncio.sleep(10)
         await level(node)
@@ -279,11 +288,7 @@ def test_a_journal_that_is_half_written_again_is_not_taken_for_whole(monkeypatch
 
     async def main() -> None:
         rig = Rig()
-        node = await _small_node(rig)
-        for number in range(330):
-            await _accept(node, number, 1, b"d" * 8000)
-        await node.close()
-        rig.disk.unlink(path_of(node.id, 2))
+        node = await _fill_and_lose_a_file(rig)
         seen: list[tuple[int, int]] = []  # registers that it lacks, damaged places
 
         async def watched(self: compaction.Compactor, number: int) -> None:

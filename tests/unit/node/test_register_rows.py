@@ -13,10 +13,20 @@ from msgspec.structs import replace
 from objstore.model.clock import Ballot
 from objstore.model.errors import Corrupt
 from objstore.node import register_rows as rows
-from objstore.node.register_rows import CUT, INLINE, NOTHING, REG, TABLES, Held
+from objstore.node.register_rows import CUT, DATA_IN_INDEX_MAX, INLINE, NOTHING, REG, TABLES, Held
 from objstore.ports import DamagedKV
 from objstore.register.acceptor import AcceptorState
 from tests.sim.kv import SimKV
+
+LONGEST = b"d" * DATA_IN_INDEX_MAX  # longer ones: test_spots.py
+
+
+class NoJournal:
+    def value_at(self, spot: bytes, length: int) -> None:
+        raise AssertionError("no row points anywhere")
+
+
+NO_JOURNAL = NoJournal()
 
 
 def held(time: int, listing: bytes = b"l", state: bytes = b"s", data: bytes = b"") -> Held:
@@ -24,7 +34,7 @@ def held(time: int, listing: bytes = b"l", state: bytes = b"s", data: bytes = b"
 
 
 def put(kv: SimKV, place: bytes, value: Held) -> None:
-    kv.commit(rows.writes_for(place, value, rows.load(kv, place)))
+    kv.commit(rows.writes_for(place, value, rows.load(kv, place, NO_JOURNAL)))
 
 
 # Names around the cut, that share much: all the trouble is there.
@@ -57,32 +67,32 @@ def test_a_large_group_that_shares_a_cut_is_in_order_too() -> None:
 
 @pytest.mark.parametrize("length", [1, CUT, CUT + 1, 1043])
 @pytest.mark.parametrize("state", [b"", b"s" * 10, b"s" * 100_000])
-@pytest.mark.parametrize("data", [b"", b"d" * 5000])
+@pytest.mark.parametrize("data", [b"", LONGEST])
 def test_a_register_reads_back_as_it_was_written(length: int, state: bytes, data: bytes) -> None:
     kv = SimKV(TABLES)
     place = b"p" * length
     value = held(5, b"listing", state, data)
     put(kv, place, value)
-    assert rows.load(kv, place) == value
-    assert rows.load(kv, place, with_data=False) == replace(value, data=b"", unread=len(value.data))
+    assert rows.load(kv, place, NO_JOURNAL) == value
+    assert rows.load(kv, place, None) == replace(value, data=b"", unread=len(value.data))
     (row,) = rows.ordered(kv, b"", None)
-    assert row.place == place and rows.complete(kv, row, with_data=True) == value
+    assert row.place == place and rows.complete(kv, row, NO_JOURNAL) == value
 
 
 def test_a_promise_leaves_large_values_where_they_are() -> None:
     kv = SimKV(TABLES)
-    value = held(5, state=b"s" * 100_000, data=b"d" * 1000)
+    value = held(5, state=b"s" * 100_000, data=LONGEST)
     put(kv, b"p", value)
     promised = replace(value, acceptor=AcceptorState(Ballot(9, 1), Ballot(5, 1)))
     writes = rows.writes_for(b"p", promised, value)
     assert [(table, len(raw or b"") < 200) for table, _, raw in writes] == [(REG, True)]
     kv.commit(writes)
-    assert rows.load(kv, b"p") == promised
+    assert rows.load(kv, b"p", NO_JOURNAL) == promised
 
 
 def test_a_value_that_became_small_leaves_nothing_behind() -> None:
     kv = SimKV(TABLES)
-    put(kv, b"p", held(5, data=b"d" * 1000))
+    put(kv, b"p", held(5, data=LONGEST))
     put(kv, b"p", held(6, listing=b""))
     assert kv.scan(INLINE, b"") == []
     put(kv, b"p", held(7, state=b"s" * 5000))
@@ -105,7 +115,7 @@ def test_a_commit_between_the_two_reads_is_noticed() -> None:
     put(kv, b"p", held(5, data=b"old"))
     (row,) = rows.ordered(kv, b"", None)
     put(kv, b"p", held(6, data=b"newer"))
-    assert rows.complete(kv, row, with_data=True) == held(6, data=b"newer")
+    assert rows.complete(kv, row, NO_JOURNAL) == held(6, data=b"newer")
 
 
 def test_a_lost_inline_row_is_damage_not_empty() -> None:
@@ -113,12 +123,12 @@ def test_a_lost_inline_row_is_damage_not_empty() -> None:
     put(kv, b"p", held(5, data=b"data"))
     kv.commit([(INLINE, b"p", None)])
     with pytest.raises(DamagedKV, match="inline"):
-        rows.load(kv, b"p")
+        rows.load(kv, b"p", NO_JOURNAL)
 
 
 def test_an_unknown_format_is_corrupt() -> None:
     kv = SimKV(TABLES)
     kv.commit([(REG, b"p", b"\x09" + bytes(100))])
     with pytest.raises(Corrupt, match="format 09"):
-        rows.load(kv, b"p")
-    assert rows.load(kv, b"q") == NOTHING
+        rows.load(kv, b"p", NO_JOURNAL)
+    assert rows.load(kv, b"q", NO_JOURNAL) == NOTHING
