@@ -169,9 +169,11 @@ class GroupCommit:
         """
         if self.fatal is not None:
             raise self.refusal()
-        weight = sum(map(len, records)) if pointing else 0
+        weight = 0
         for _, key, value in writes:
             weight += len(key) + len(value or b"")
+        for _, key, row, record in pointing:
+            weight += len(key) + len(row) + (0 if record is None else len(records[record]))
         if len(self._queue) >= QUEUE_ENTRIES_MAX or self._queued_bytes + weight > QUEUE_BYTES_MAX:
             raise Overloaded("The commit queue of this node is full because its disk is slower than its work; retry.")
         loop = asyncio.get_running_loop()
@@ -310,7 +312,8 @@ class GroupCommit:
         writes = size = 0
         while self._queue:
             entry = self._queue[0]
-            if self._batch and (entry.plan or writes + len(entry.writes) > BATCH_WRITES_MAX or size >= BATCH_BYTES_MAX):
+            writes += len(entry.writes) + len(entry.pointing)
+            if self._batch and (entry.plan or writes > BATCH_WRITES_MAX or size >= BATCH_BYTES_MAX):
                 return
             if self._batch and self._following is not None and not entry.light:
                 return
@@ -318,7 +321,6 @@ class GroupCommit:
                 return
             self._batch.append(self._queue.popleft())
             self._queued_bytes -= entry.weight
-            writes += len(entry.writes)
             size += entry.weight
             if entry.plan:
                 return

@@ -37,7 +37,8 @@ from objstore.register.acceptor import NONE
 logger = logging.getLogger(__name__)
 
 STEP_BYTES = MIB  # moved by one entry
-LOOK_BYTES = 8 * MIB  # looked at for it
+LOOK_BYTES = 8 * MIB  # looked at for it, of a file
+LOOK_ROWS = 16_384  # ... or of the index
 PAUSE_S = 2.0
 
 _Moved = list[tuple[Value, bytes]]
@@ -62,14 +63,21 @@ class _Move:
 
 
 @dataclass(slots=True)
+class _Pass:
+    """How far the rows are gone through."""
+
+    at: bytes | None = b""  # next row; None: there are no more
+    following: bytes | None = None  # `at` once the step that was planned last is durable
+
+
+@dataclass(slots=True)
 class _Rewrite:
     """How far the rows are written again."""
 
     begin: int  # number of the first file that holds them
     size_bytes: int  # of the journal before that
     is_begun: bool = False  # fences and floors are written
-    at: bytes | None = b""  # next row; None: there are no more
-    following: bytes | None = None  # `at` once the step that was planned last is durable
+    rows: _Pass = field(default_factory=_Pass)
 
 
 class Compactor:
@@ -90,6 +98,7 @@ class Compactor:
         self._is_full = is_full
         self._move: _Move | None = None
         self._rewrite: _Rewrite | None = None
+        self._is_tidy = True  # files that count no more are gone, and so is the one that shows a gap
         self._stopping = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -98,7 +107,8 @@ class Compactor:
         """The more garbage there may be, the less is written again: half of the journal, or a fifth on a full node."""
         journal, live = self._journal, self._live_bytes()
         garbage = journal.size_bytes - journal.file_bytes - live
-        return journal.incomplete or garbage > live or (garbage > live // 4 and self._is_full())
+        is_bloated = garbage > live or (garbage > live // 4 and self._is_full())
+        return journal.incomplete or not self._is_tidy or is_bloated
 
     def start(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self._run())
@@ -106,7 +116,7 @@ class Compactor:
     async def distrust(self) -> None:
         """Records were found damaged: all is written again."""
         await self._commits.submit([self._journal.incomplete_row()])
-        self._journal.incomplete = True
+        await asyncio.get_running_loop().run_in_executor(None, self._journal.lament, "records of it are damaged")
         self._move = None
 
     async def close(self) -> None:
@@ -126,7 +136,9 @@ class Compactor:
 
     async def _compact(self) -> None:
         """Get rid of the oldest file, or of all when records are missing. After a failure, again: it goes on."""
-        if self._journal.incomplete:
+        if not self._is_tidy:
+            await self._drop_before(self._journal.first)
+        elif self._journal.incomplete:
             await self._write_again()
         else:
             await self._move_oldest()
@@ -138,7 +150,6 @@ class Compactor:
         if move is None:
             return
         if move.damage.places:
-            logger.error("A file of the record journal is damaged; the journal is written again from the index.")
             await self.distrust()
             return
         await self._commits.submit(plan=partial(self._plan_end, move))
@@ -233,9 +244,8 @@ class Compactor:
         if not rewrite.is_begun:
             await self._commits.submit(plan=self._plan_state)
             rewrite.is_begun = True
-        while rewrite.at is not None:
-            await self._commits.submit(plan=partial(self._plan_rows, rewrite, rewrite.at))
-            rewrite.at = rewrite.following
+        while rewrite.rows.at is not None:
+            await self._next_rows(rewrite.rows, lambda row: not _points_from(row, rewrite.begin))
             await self._make_room(rewrite)
             if self._stopping.is_set():
                 return
@@ -251,27 +261,44 @@ class Compactor:
         while journal.first < min(rewrite.begin, journal.number):
             if journal.size_bytes < rewrite.size_bytes or not self._is_full():
                 return
-            if await self._moved(is_whole=False) is None:
+            if not await self._emptied():
                 return
             await asyncio.get_running_loop().run_in_executor(None, journal.show_gap)
             await self._commits.submit(journal.first_rows(journal.first + 1))
             await self._drop_before(journal.first + 1)
+
+    async def _emptied(self) -> bool:
+        """No row points into the oldest file any more. False: the node stops before."""
+        move = await self._moved(is_whole=False)
+        if move is None:
+            return False
+        missed = _Pass()  # a walk cannot tell what lay where it met damage, and ends at a bad sector
+        while move.damage.places and missed.at is not None:
+            await self._next_rows(missed, lambda row: bool(row.spot) and not _points_from(row, move.number + 1))
+            if self._stopping.is_set():
+                return False
+        return True
+
+    async def _next_rows(self, done: _Pass, is_wanted: Callable[[rows.Row], bool]) -> None:
+        await self._commits.submit(plan=partial(self._plan_rows, done, is_wanted))
+        done.at = done.following
 
     def _plan_state(self) -> Planned:
         state = [form.encode_fence(partition, tag) for partition, tag in rows.fences(self._kv)]
         state += [form.encode_floor(partition, floor) for partition, floor in rows.floors(self._kv)]
         return Planned((), self._or_any(state))
 
-    def _plan_rows(self, rewrite: _Rewrite, at: bytes) -> Planned:
-        rewrite.following = None
+    def _plan_rows(self, done: _Pass, is_wanted: Callable[[rows.Row], bool]) -> Planned:
+        assert done.at is not None
+        done.following = None
         values: list[tuple[_Stored, bytes]] = []
         size = 0
-        for key, raw in rows_of(self._kv, rows.REG, at):
-            if size >= STEP_BYTES:
-                rewrite.following = key
+        for looked, (key, raw) in enumerate(rows_of(self._kv, rows.REG, done.at)):
+            if size >= STEP_BYTES or looked >= LOOK_ROWS:
+                done.following = key
                 break
             row = rows.unpack(key, raw)
-            if not row.is_written or _points_from(row, rewrite.begin):
+            if not row.is_written or not is_wanted(row):
                 continue
             held = rows.complete(self._kv, row, self._journal)
             partition = int.from_bytes(row.place[:2], "big")
@@ -284,7 +311,9 @@ class Compactor:
 
     async def _drop_before(self, number: int) -> None:
         self._journal.begin_at(number)
+        self._is_tidy = False
         await asyncio.get_running_loop().run_in_executor(None, self._journal.remove_old)
+        self._is_tidy = True
 
 
 def _points_from(row: rows.Row, number: int) -> bool:

@@ -24,7 +24,7 @@ from objstore.model import formats
 from objstore.model.errors import Fatal
 from objstore.model.ids import NodeId
 from objstore.node.rebuild import rebuild_index
-from objstore.ports import KV, Disk
+from objstore.ports import KV, NO_ROOM, Disk
 
 logger = logging.getLogger(__name__)
 
@@ -72,7 +72,7 @@ def establish(disk: Disk, kv: KV, cluster_id: str, partition_bits: int, fresh_id
         if filed != identity:
             disk.write_file(FILE, _encode(identity))
         if stored != identity:
-            kv.commit([(TABLE, _KEY, _encode(identity))])
+            _raise_format(kv, identity)
             logger.warning("The data folder has format %d from now on, which earlier releases refuse.", FORMAT)
         return identity
     identity = Identity(fresh_id, cluster_id, partition_bits, FORMAT)
@@ -92,6 +92,15 @@ def establish(disk: Disk, kv: KV, cluster_id: str, partition_bits: int, fresh_id
     disk.write_file(FILE, _encode(identity))
     kv.commit([(TABLE, _KEY, _encode(identity))])  # last: until here the next start begins again
     return identity
+
+
+def _raise_format(kv: KV, identity: Identity) -> None:
+    """A full index has to wait for a later start, as only a node that runs takes deletes. The file is read first."""
+    try:
+        kv.commit([(TABLE, _KEY, _encode(identity))])
+    except OSError as error:
+        if error.errno not in NO_ROOM:
+            raise
 
 
 def _check(found: Identity, cluster_id: str, partition_bits: int) -> None:

@@ -48,6 +48,7 @@ _INCOMPLETE = b"incomplete"  # row: there while `Journal.incomplete`
 _AHEAD = b"ahead"  # row: there while the files may hold what the rows do not
 _END_ROW = struct.Struct(">IQ")
 _FIRST_ROW = struct.Struct(">I")
+_LOST = (errno.EIO, errno.ENOENT)
 _ZEROS = bytes(MIB)
 ALLOCATE_BYTES = MIB  # zeros written behind the end: a sync of blocks that are there is up to three times as fast,
 ALLOCATE_BELOW_BYTES = 128 * KIB  # ... but for a longer batch the zeros take longer than they save
@@ -153,7 +154,7 @@ class Journal:
             if number not in outside and number != self.number:
                 self._recall(number, kv.get(TABLE, _ended_key(number)))
         if missing:
-            self._lament(f"{len(missing)} of its files are gone")
+            self.lament(f"{len(missing)} of its files are gone")
         self.may_lead = kv.get(TABLE, _AHEAD) is not None
         ahead = Ahead()
         if self.number in present:
@@ -178,7 +179,7 @@ class Journal:
         if ended is None:
             self._unsure.add(number)
         elif size < end:
-            self._lament(f"{self._path(number)} was cut to {size} of {end} bytes")
+            self.lament(f"{self._path(number)} was cut to {size} of {end} bytes")
         self._grow_old(number, end)
 
     def _begin(self) -> None:
@@ -195,7 +196,7 @@ class Journal:
         except (Corrupt, OSError) as error:
             if isinstance(error, OSError) and not self._gives_up(file, error):
                 raise
-            self._lament(str(error))
+            self.lament(str(error))
             return Ahead()
         if tail.is_lost:
             raise DamagedKV(f"the record journal is damaged at byte {tail.end} of {self._path(self.number)}")
@@ -223,9 +224,12 @@ class Journal:
         """Where that costs the index, only for what no further start would read either."""
         return error.errno == errno.EIO and (not self.may_lead or _has_bad_sector(file))
 
-    def _lament(self, why: str) -> None:
-        logger.error("The record journal is not complete: %s. It is written again from the index.", why)
+    def lament(self, why: str) -> None:
+        """Blocking. Records are missing: should the index be lost before they are there again, recovery must see it."""
+        logger.error("The record journal is not complete: %s. It is written again, if the node still has all.", why)
         self.incomplete = True
+        with contextlib.suppress(OSError):  # where no empty file can be made, no index is marked as lost either
+            self.show_gap()
 
     # --- appending -----------------------------------------------------------------------------------------
 
@@ -301,7 +305,7 @@ class Journal:
 
     def value_at(self, spot: bytes, length: int) -> Value | None:
         """Blocking; any thread. `length`: with its frame. None: its file was compacted since the spot was read.
-        DamagedKV: this acceptor has lost a value. Another OSError: the process is short of files or memory."""
+        DamagedKV: this acceptor has lost a value. Another OSError says nothing of that."""
         number, offset = SPOT.unpack(spot)
         for _ in range(2):  # one read that fails costs no index
             try:
@@ -310,16 +314,14 @@ class Journal:
                 assert isinstance(value, Value), "INV-36"
                 return value
             except (Corrupt, OSError) as error:
-                if isinstance(error, OSError) and error.errno in SHORTAGES:
+                if isinstance(error, OSError) and error.errno not in _LOST:
                     raise
                 if number < self.first:
                     return None
                 self._open.pop(number, None)
                 why = str(error)
-        self.incomplete = True
-        with contextlib.suppress(OSError):  # then the index cannot be marked as lost either
-            self.show_gap()
-        raise DamagedKV(f"the bytes of a small object at {offset} of {self._path(number)} are lost ({why})")
+        self.lament(f"a record in {self._path(number)} cannot be read")
+        raise DamagedKV(f"it points to lost bytes of a small object, at {offset} of {self._path(number)} ({why})")
 
     def _keep_open(self, number: int) -> tuple[File, bytes]:
         file = self._disk.open(self._path(number))

@@ -285,7 +285,7 @@ def _held(kv: KV, place: bytes, row: Row | None, journal: Values | None, ahead: 
             ballots, unread = AcceptorState(row.promised, row.accepted), row.data_length - len(data)
             return Held(ballots, row.listing, state, data, unread, row.data_length > DATA_IN_INDEX_MAX and not row.spot)
         row, ahead = None, NONE_AHEAD
-    raise DamagedKV("a register has lost its inline value")
+    raise DamagedKV("a register has lost its value: that is neither inline nor where its row points")
 
 
 def _rest_of(row: Row, kv: KV, key: bytes, journal: Values | None, ahead: Ahead) -> tuple[bytes, bytes] | None:

@@ -252,7 +252,10 @@ class RegisterStore:
     async def pull(self, request: RegPull, payload: Buffer) -> _Answer:
         self._fence(request.partition)
         await self._commits.flush()
-        return await asyncio.get_running_loop().run_in_executor(None, pull_page, self._kv, self._journal, request)
+        try:
+            return await asyncio.get_running_loop().run_in_executor(None, pull_page, self._kv, self._journal, request)
+        except OSError as error:
+            raise self._commits.failed(error) from error
 
     async def blanks(self, request: RegBlanks, payload: Buffer) -> _Answer:
         await self._commits.flush()
@@ -420,7 +423,10 @@ class RegisterStore:
         """Without `with_data` its data may be missing."""
         held = self._recent.get(place, with_data=with_data)
         if held is None:
-            held = rows.load(self._kv, place, self._journal if with_data else None, ahead=self._commits.ahead)
+            try:
+                held = rows.load(self._kv, place, self._journal if with_data else None, ahead=self._commits.ahead)
+            except OSError as error:
+                raise self._commits.failed(error) from error
             if held is not NOTHING:
                 self._recent.keep(place, held)
         return held

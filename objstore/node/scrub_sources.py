@@ -14,7 +14,6 @@ The other way round, bytes in a volume that no row names, is for the next start:
 from __future__ import annotations
 
 import asyncio
-import logging
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 
@@ -29,8 +28,6 @@ from objstore.node.scrub import Step
 from objstore.node.stored import How
 from objstore.node.volumes import Volumes
 from objstore.ports import BLOCK, KV, padded
-
-logger = logging.getLogger(__name__)
 
 ROWS = 1024  # looked at in one step
 RECORD_BYTES = 4 * MIB  # ... and of the journal
@@ -84,7 +81,6 @@ class JournalRecords:
         step = Step(SPOT.pack(number, end) if end else number.to_bytes(4), max(0, (end or size) - start))
         if not damage.places or number < journal.first:  # compaction removed it meanwhile
             return step
-        logger.error("The record journal is damaged (file %d); it is written again from the index", number)
         await self._compactor.distrust()
         return step._replace(found=ScrubFound(records=damage.places))
 

@@ -40,7 +40,7 @@ from objstore.node.sealed import SealedKV
 from objstore.node.space import Room, Thresholds
 from objstore.node.streams import Streams
 from objstore.node.volumes import VOLUME_BYTES, Volumes
-from objstore.ports import KV, SHORTAGES, Buffer, Clock, DamagedKV, Disk, Later, Payload, Random
+from objstore.ports import KV, Buffer, Clock, DamagedKV, Disk, Later, Payload, Random
 from objstore.wire import messages as msg
 from objstore.wire.messages import NodeStatsReply, Pong, Reply, Request
 
@@ -295,8 +295,8 @@ class NodeService:
             return None
         try:
             begun = quick(request, payload)
-        except OSError as error:
-            raise self._answer_to(error) from error
+        except DamagedKV as error:
+            raise self._commits.failed(error) from error
         if begun is not None:
             self._count(request)
         return begun
@@ -318,14 +318,8 @@ class NodeService:
             if isinstance(request, INCOMING):
                 return await self._take_in(handler, request, payload)
             return await handler(request, payload)
-        except OSError as error:
-            raise self._answer_to(error) from error
-
-    def _answer_to(self, error: OSError) -> ObjstoreError:
-        """Of reading registers. Whoever touches the disk otherwise says himself what its errors mean."""
-        if isinstance(error, DamagedKV) or error.errno in SHORTAGES:
-            return self._commits.failed(error)
-        raise error
+        except DamagedKV as error:
+            raise self._commits.failed(error) from error
 
     def _count(self, request: Request) -> None:
         kind = type(request)

@@ -232,7 +232,7 @@ CANARIES = (
     Canary(
         "room made of what is pointed to",
         "objstore.node.compaction",
-        (Edit("await self._moved(is_whole=False) is None", "False"),),
+        (Edit("not await self._emptied()", "False"),),
         "pytest tests/unit/node/test_journal_faults.py",
         "INV-36: a full node that writes its journal again drops the only copy that it has of small objects",
         limit=1,

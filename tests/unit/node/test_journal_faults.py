@@ -206,6 +206,32 @@ def test_a_journal_that_takes_most_of_the_disk_is_written_again_too(monkeypatch:
     run_in_virtual_time(main, 1)
 
 
+@pytest.mark.parametrize("number", [5, 12])
+def test_a_full_node_drops_no_file_of_which_a_walk_missed_records(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """INV-36. A sector that is bad ends the walk, though each record that is pointed to can be read."""
+    monkeypatch.setattr(compaction, "STEP_BYTES", 16 * KIB)
+
+    async def main() -> None:
+        rig = Rig()
+        node = await _fill_and_lose_a_file(rig)
+        inode, read_direct, failed = rig.sim_disk._files[path_of(node.id, number)], SimFile.read_direct, list[int]()
+
+        def bad(self: SimFile, length: int, offset: int) -> Buffer:
+            if self._inode is inode and offset:
+                failed.append(offset)
+                raise OSError(errno.EIO, "Input/output error")
+            return read_direct(self, length, offset)
+
+        monkeypatch.setattr(SimFile, "read_direct", bad)
+        node = await _small_node(rig)
+        await asyncio.sleep(10)
+        assert failed and not rig.fatal and len(told_by_rows(rig)) == 330
+        check(rig, node)
+        await node.close()
+
+    run_in_virtual_time(main, 1)
+
+
 def test_compaction_leaves_room_for_deletes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The oldest file is copied whole, as it is the newest values that go."""
     monkeypatch.setattr(compaction, "STEP_BYTES", 8 * KIB)

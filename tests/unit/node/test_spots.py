@@ -231,6 +231,54 @@ def test_a_read_that_fails_for_a_moment_loses_nothing(code: int, times: int, mon
     run(main, 1)
 
 
+def test_a_file_that_may_not_be_opened_ends_the_node_and_costs_no_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(path: str) -> SimFile:
+        raise OSError(errno.EACCES, "Permission denied")
+
+    async def main() -> None:
+        rig = Rig()
+        node = await filled(rig)
+        monkeypatch.setattr(rig.sim_disk, "open", refuse)
+        with pytest.raises(Unavailable, match="Permission denied"):
+            await read(node, 0)
+        assert [type(fatal) for fatal in rig.fatal] == [Fatal]
+        monkeypatch.undo()
+        await node.close()
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("harm", ["cut before the record", "file gone"])
+def test_recovery_hears_of_the_end_that_a_start_misses(harm: str) -> None:
+    """INV-14."""
+
+    async def main() -> None:
+        rig = Rig()
+        node = await filled(rig)
+        spoilt = lies(rig, node, COUNT - 2)
+        rig.crash(Random(1))
+        HARMS[harm](rig.sim_disk, *spoilt)
+        with pytest.raises(IndexLost):
+            await rig.open()
+        assert life_of(rig, node.id).damage.places
+
+    run(main, 1)
+
+
+def test_a_folder_of_format_1_whose_index_is_full_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        rig = Rig()
+        with monkeypatch.context() as earlier:
+            earlier.setattr(identity, "FORMAT", 1)
+            await (await filled(rig)).close()
+        rig.sim_kv.fail_commit = OSError(errno.ENOSPC, "full")
+        node = await rig.open()
+        assert await all_are_there(node)
+        await node.close()
+
+    run(main, 1)
+
+
 def test_a_folder_of_format_1_is_read_and_changed_and_then_refused_by_its_release(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
