@@ -159,14 +159,15 @@ class NodeLease(msgspec.Struct, frozen=True):
     damaged_ms: int = 0  # when the last of them was found; 0 = none was
     scrub: ScrubReport = ScrubReport()
     sync_ms: int = 0  # what making a write durable usually took in the last minute; 0: too few to tell
+    journal_bytes: int = 0  # of its record journal, with what compaction has not given back yet
 
     def as_member(self) -> Node:
         return Node(self.id, self.name, self.zone, self.capacity_bytes)
 
     @property
     def held_bytes(self) -> int:
-        """What people call used: small objects are in the index."""
-        return self.used_bytes + self.index_used_bytes
+        """What people call used: small objects are in the journal."""
+        return self.used_bytes + self.index_used_bytes + self.journal_bytes
 
     @property
     def has_former_life(self) -> bool:

@@ -332,14 +332,14 @@ class Journal:
             self._open.pop(number, None)
         return opened
 
-    def walk(self, number: int, damage: Damage, start: int = HEADER_BYTES) -> Iterator[Found]:
-        """The records of a file, as far as it is kept now, from the medium. To go through them blocks, in any thread;
-        OSError only for a shortage."""
-        return self._walk(number, start, self.size_of(number), damage, is_sure=number not in self._unsure)
+    def walk(self, number: int, damage: Damage, start: int = HEADER_BYTES, *, fresh: bool = False) -> Iterator[Found]:
+        """The records of a file, as far as it is kept now. To go through them blocks, in any thread; OSError only for a
+        shortage. `fresh`: from the medium, past the page cache, which keeps what clients read."""
+        return self._walk(number, start, self.size_of(number), damage, fresh=fresh)
 
-    def _walk(self, number: int, reached: int, end: int, damage: Damage, *, is_sure: bool) -> Iterator[Found]:
+    def _walk(self, number: int, reached: int, end: int, damage: Damage, *, fresh: bool) -> Iterator[Found]:
         def read(length: int, offset: int) -> bytes:
-            return bytes(file.read_direct(length, offset))  # the page cache keeps what clients read
+            return bytes(file.read_direct(length, offset)) if fresh else file.pread(length, offset)
 
         before = damage.places
         try:
@@ -353,8 +353,8 @@ class Journal:
                 raise
             logger.info("file %d of the record journal cannot be read: %s", number, error)
             damage.places += 1
-        if is_sure and reached < end and damage.places == before:  # cut between two records, or zeros from there on
-            damage.places += 1
+        if reached < end and damage.places == before and number not in self._unsure:
+            damage.places += 1  # cut between two records, or zeros from there on
 
     def size_of(self, number: int) -> int:
         return self._end if number == self.number else self._old.get(number, 0)

@@ -76,7 +76,7 @@ class JournalRecords:
         if mode == "quick" or journal.incomplete or number > journal.number:
             return None
         size, damage = journal.size_of(number), Damage()
-        records = journal.walk(number, damage, start)
+        records = journal.walk(number, damage, start, fresh=True)
         end = await asyncio.get_running_loop().run_in_executor(None, _first_end, records, start + RECORD_BYTES)
         step = Step(SPOT.pack(number, end) if end else number.to_bytes(4), max(0, (end or size) - start))
         if not damage.places or number < journal.first:  # compaction removed it meanwhile

@@ -178,6 +178,7 @@ class NodeReport(NamedTuple):
     damaged_ms: int
     scrub: ScrubReport
     sync_ms: int
+    journal_bytes: int
 
 
 class NodeService:
@@ -202,6 +203,7 @@ class NodeService:
         self.name = name
         self.zone = zone
         self._volumes = parts.volumes
+        self._records = parts.records
         self._space = parts.space
         self._commits = parts.commits
         self._registers = registers = parts.registers
@@ -418,6 +420,7 @@ class NodeService:
             damaged_ms=toll.last_ms,
             scrub=self._scrub.report() if self._scrub is not None else ScrubReport(),
             sync_ms=round(1000 * self._commits.times.usual_s(asyncio.get_running_loop().time())),
+            journal_bytes=self._records.size_bytes,
         )
 
     @property

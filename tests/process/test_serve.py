@@ -190,11 +190,11 @@ def test_a_folder_of_a_later_release_is_refused_before_it_is_touched(tmp_path: P
     for role, file in (("node", "identity.json"), ("coordinator", "coordinator.json")):
         folder = tmp_path / role
         folder.mkdir()
-        (folder / file).write_text('{"format": 2, "all": "different"}')
+        (folder / file).write_text('{"format": 9, "all": "different"}')
         code, text = fails(role, folder, "--coordinator", "127.0.0.1:1")
-        assert code == 1 and "has format 2" in text and "Run that release, or a later one" in text
+        assert code == 1 and "has format 9" in text and "Run that release, or a later one" in text
         assert not (folder / "kv").exists() and not (folder / "index").exists()
-        assert (folder / file).read_text() == '{"format": 2, "all": "different"}'
+        assert (folder / file).read_text() == '{"format": 9, "all": "different"}'
 
 
 def test_it_is_killed_with_its_parent(tmp_path: Path) -> None:

@@ -214,15 +214,15 @@ def test_a_full_node_drops_no_file_of_which_a_walk_missed_records(number: int, m
     async def main() -> None:
         rig = Rig()
         node = await _fill_and_lose_a_file(rig)
-        inode, read_direct, failed = rig.sim_disk._files[path_of(node.id, number)], SimFile.read_direct, list[int]()
+        inode, pread, failed = rig.sim_disk._files[path_of(node.id, number)], SimFile.pread, list[int]()
 
-        def bad(self: SimFile, length: int, offset: int) -> Buffer:
-            if self._inode is inode and offset:
+        def bad(self: SimFile, length: int, offset: int) -> bytes:
+            if self._inode is inode and length > 16 * KIB:
                 failed.append(offset)
                 raise OSError(errno.EIO, "Input/output error")
-            return read_direct(self, length, offset)
+            return pread(self, length, offset)
 
-        monkeypatch.setattr(SimFile, "read_direct", bad)
+        monkeypatch.setattr(SimFile, "pread", bad)
         node = await _small_node(rig)
         await asyncio.sleep(10)
         assert failed and not rig.fatal and len(told_by_rows(rig)) == 330

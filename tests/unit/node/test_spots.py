@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from objstore.model.cluster import NodeLease
 from objstore.model.errors import Fatal, Overloaded, Unavailable
 from objstore.model.limits import KIB, MIB
 from objstore.model.scrubbing import ScrubControl
@@ -86,6 +87,8 @@ def test_the_index_has_none_of_the_bytes() -> None:
         rig = Rig()
         node = await filled(rig)
         assert rig.sim_kv.used < 4 * KIB
+        lease = NodeLease(node.id, "n1", "z1", "", 0, 0, 0, 0, "", **node.report()._asdict())
+        assert COUNT * 4 * KIB < lease.held_bytes < COUNT * 5 * KIB, "status counts them once"
         assert await all_are_there(node)
         assert await fetch(node, RegPull(P, b"", 100)) == b"".join(map(data_of, range(COUNT)))
         await node.close()
