@@ -38,7 +38,7 @@ async def ask(
     return reply, data
 
 
-async def in_parallel(width: int, items: Collection[T], run: Callable[[T], Awaitable[None]]) -> None:
+async def in_parallel(width: int, items: Collection[T], run: Callable[[T], Awaitable[object]]) -> None:
     """Run over all items, at most `width` at a time, begun in order. The first error cancels the rest."""
     queue = iter(items)
 

@@ -212,6 +212,10 @@ def pull_page(kv: KV, journal: rows.Values, request: RegPull) -> tuple[RegPulled
     start = rows.place_of(request.partition, request.after + b"\x00" if request.after else b"")
     end = successor(rows.place_of(request.partition, b""))
     with_promises = request.promises and request.ballots_only
+    if request.ballots_only and not with_promises:  # as the survey reads whole partitions: column by column
+        places, accepted, _ = rows.written(kv, start, end, limit=request.limit + 1)
+        names, told = [place[2:] for place in places[: request.limit]], b"".join(accepted[: request.limit])
+        return RegPulled(names, told, [], [], [], len(places) > request.limit, fence, b"", floor, reserved), b""
     keys: list[bytes] = []
     ballots = bytearray()
     promises = bytearray()
@@ -227,15 +231,15 @@ def pull_page(kv: KV, journal: rows.Values, request: RegPull) -> tuple[RegPulled
         if keys and (len(keys) == request.limit or size + weight > limits.SCAN_BYTES_MAX):
             more = True
             break
-        accepted = row.accepted
+        ballot = row.accepted
         if not request.ballots_only:
             held = rows.complete(kv, row, journal)
             if held.acceptor.accepted == NONE:
                 continue  # dropped since
-            accepted = held.acceptor.accepted
+            ballot = held.acceptor.accepted
             values.append(held)
         keys.append(row.place[2:])
-        ballots += accepted
+        ballots += ballot
         promises += row.promised if with_promises else b""
         size += weight
     reply = RegPulled(

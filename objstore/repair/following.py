@@ -2,12 +2,17 @@
 
 Nothing depends on their being all: what was loaded must have the digest that its partition has, or all of it is read.
 Under load more has always changed between the news and the reading, so a node tells of that too, with its digest.
+
+To read a large partition whole takes so long that more changes meanwhile than can be read at one moment. That must not
+be a reason to read it whole again: nodes are heard while a look goes on, and a *backlog* is worked off in pages.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -34,6 +39,9 @@ log = logging.getLogger(__name__)
 WIDTH = 16  # calls in flight
 KEYS_MAX = 512  # of one partition: a node takes a few ms for them
 PAGE_KEYS = 64  # ... and for so many a fraction of one
+BACKLOG_KEYS = 128  # their rows may have to come from the disk
+SORTED_AT_ONCE = 1000  # keys, between two turns of the event loop
+LISTEN_S = 1.0  # nodes remember a few thousand changes
 
 Digest = tuple[int, int]
 """How many registers there are, and the xor of their hashes."""
@@ -50,34 +58,83 @@ class Part(NamedTuple):
 class FollowedRegisters:
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
-        self._marks: dict[NodeId, int] = {}
+        self._heard: dict[bytes, None] = {}  # each by several owners; not among the changed yet
+        self._heard_to: dict[NodeId, int] = {}
+        self._marks: dict[NodeId, int] = {}  # up to which all is among the changed
         self._changed: dict[int, dict[bytes, bool]] = {}  # by partition: keys, and whether they were read in vain
 
     async def hear(self, topology: Topology, stats: Mapping[NodeId, NodeStatsReply]) -> None:
         """What has changed until these `stats`, and perhaps a little later."""
-        heard: dict[bytes, None] = {}  # each by several owners
 
         async def one(node: NodeId) -> None:
             now = stats[node].mark
-            mark = self._marks.setdefault(node, now)
-            if mark == now:
-                return
-            self._marks[node] = now  # if it does not know any more
-            try:
-                reply, _ = await ask(
-                    self._calls, node, RegChanges(mark, backfill=True), RegChanged, timeout_s=limits.RPC_TIMEOUT_S
-                )
-            except ObjstoreError as error:
-                log.debug("survey: changes of registers on node %s: %s", node, error)
-                return
-            if reply.keys is not None:
-                self._marks[node] = mark + len(reply.keys)
-                heard.update(dict.fromkeys(reply.keys))
+            if self._heard_to.setdefault(node, now) != now and not await self._ask(node):
+                self._heard_to[node] = now
 
         await in_parallel(WIDTH, stats, one)
-        for key in heard:
+        heard, self._heard, self._marks = self._heard, {}, dict(self._heard_to)
+        for count, key in enumerate(heard, 1):
             partition = topology.partition_of_register(RegisterKey.unpack(key))
             self._changed.setdefault(partition, {})[key] = False
+            if not count % SORTED_AT_ONCE:
+                await asyncio.sleep(0)
+
+    @contextmanager
+    def listening(self, nodes: Collection[NodeId]) -> Iterator[None]:
+        """Around a look, which may take longer than nodes remember. The next `hear` has what is told meanwhile."""
+
+        async def listen() -> None:
+            while True:
+                await asyncio.sleep(LISTEN_S)
+                await in_parallel(WIDTH, [node for node in nodes if node in self._heard_to], self._ask)
+
+        listener = asyncio.create_task(listen())
+        try:
+            yield
+        finally:
+            listener.cancel()
+
+    async def _ask(self, node: NodeId) -> bool:
+        """False: it does not know any more."""
+        request = RegChanges(mark := self._heard_to[node], backfill=True)
+        try:
+            reply, _ = await ask(self._calls, node, request, RegChanged, timeout_s=limits.RPC_TIMEOUT_S)
+        except ObjstoreError as error:
+            log.debug("survey: changes of registers on node %s: %s", node, error)
+            return True
+        if reply.keys is not None and self._heard_to[node] == mark:  # else a later answer has had them
+            self._heard_to[node] = mark + len(reply.keys)
+            self._heard.update(dict.fromkeys(reply.keys))
+        return reply.keys is not None
+
+    def behind(self) -> list[int]:
+        """Partitions of which too many have changed to be read at one moment."""
+        return [partition for partition, keys in self._changed.items() if len(keys) > KEYS_MAX]
+
+    async def backlog(
+        self, partition: int, owners: Sequence[NodeId]
+    ) -> AsyncGenerator[tuple[list[StateOf], int], None]:
+        """What has changed there, page by page: registers that these owners hold alike, and how many they do not.
+        Raises an ObjstoreError."""
+        keys = list(self._changed[partition])
+        for at in range(0, len(keys), BACKLOG_KEYS):
+            request = RegLook([partition], [some := keys[at : at + BACKLOG_KEYS]])
+            asked = (ask(self._calls, node, request, RegLooked, timeout_s=limits.RPC_TIMEOUT_S) for node in owners)
+            first, *others = [(await one)[0] for one in asked]
+            differing = {one.ballots for one in others} - {first.ballots}
+            alike = []
+            for i, key in enumerate(some):
+                ballot = first.ballots[16 * i : 16 * i + 16]
+                if all([ballots.startswith(ballot, 16 * i) for ballots in differing]):
+                    alike.append(StateOf(key, ballot, first.states[i]))
+            yield alike, len(some) - len(alike)
+
+    def caught_up(self, partition: int, keys: Iterable[bytes], unchanged: Collection[bytes]) -> None:
+        """As `loaded`, of these alone."""
+        changed = self._changed[partition]
+        for key in keys:
+            if not changed.pop(key) and key in unchanged:
+                changed[key] = True
 
     def knows(self, partition: int) -> bool:
         """Whether some registers are known to have changed, and not too many."""
@@ -134,11 +191,6 @@ def evened(parts: Mapping[NodeId, Part], known: Mapping[bytes, Record]) -> dict[
         untold = sorted(later.keys() - part.later)
         alike[node] = Part([*part.found, *[StateOf(key, later[key], b"") for key in untold]], part.whole)
     return alike
-
-
-def digest_of(known: Mapping[bytes, Record]) -> Digest:
-    """Of a partition that holds these."""
-    return turned((0, 0), {}, [StateOf(key, record.ballot, b"") for key, record in known.items()])
 
 
 def turned(digest: Digest, known: Mapping[bytes, Record], changed: Iterable[StateOf]) -> Digest:

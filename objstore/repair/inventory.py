@@ -55,6 +55,7 @@ class Inventory:
         self.tombstones: dict[int, dict[bytes, Tombstone]] = {}  # by metadata partition
         self.flaws: dict[bytes, Flaw] = {}
         self.records: dict[int, dict[bytes, Record]] = {}  # by metadata partition
+        self._of_uploads: dict[int, dict[bytes, Record]] = {}  # those of them that are uploads or parts
         self.tally = Tally(code)
         self.usage = UsageTally()
         self.generation = 0  # rises when liveness or layout changes: parked work is worth another look
@@ -112,6 +113,10 @@ class Inventory:
             self._partition_of_key[key] = partition
         elif self._partition_of_key.get(key) == partition:
             del self._partition_of_key[key]
+        if old is not None and old.upload:
+            del self._of_uploads[partition][key]
+        if record is not None and record.upload:
+            self._of_uploads.setdefault(partition, {})[key] = record
         before = _blobs_of(old)
         after = _blobs_of(record)
         for blob in before:
@@ -157,17 +162,19 @@ class Inventory:
 
     def end_parts(self, partition: int) -> None:
         """Parts of uploads that are over refer to nothing; the object that was made of them does."""
-        table = self.records.get(partition, {})
+        table = self._of_uploads.get(partition, {})
         over = {record.upload for record in table.values() if record.ended}
         for key in [key for key, one in table.items() if one.upload in over and not one.ended and _is_part(key)]:
             self.set_record(partition, key, msgspec.structs.replace(table[key], blobs=(), ended=True))
 
     def set_replicas(self, partition: int, answering: int, lagging: Mapping[bytes, int]) -> None:
         """How many owners answer, and by how many the registers named in `lagging` are short of that."""
-        if self._replicas.get(partition) != (answering, lagging):
-            self._replicas[partition] = (answering, lagging)
-            for key in self.records.get(partition, ()):
-                self._marked_keys[key] = None
+        answered, lagged = self._replicas.get(partition, (None, {}))
+        self._replicas[partition] = (answering, lagging)
+        if answered != answering:
+            self._marked_keys.update(dict.fromkeys(self.records.get(partition, ())))
+        elif lagged != lagging:
+            self._marked_keys.update(dict.fromkeys([*lagged, *lagging]))
 
     def _add(self, node: NodeId, fragment: bytes) -> None:
         segment = fragment[:SEGMENT_BYTES]
@@ -365,7 +372,7 @@ class Inventory:
         stray = self._parts.keys() - self._uploads.keys()
         if not stray:
             return {}
-        tables = self.records.values()
+        tables = self._of_uploads.values()
         return {key: one for table in tables for key, one in table.items() if one.upload in stray and _is_part(key)}
 
     def listed(self) -> Iterator[bytes]:

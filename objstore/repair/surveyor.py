@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
 from itertools import chain, compress
 from operator import attrgetter, ne
@@ -20,12 +21,13 @@ from operator import attrgetter, ne
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
 from objstore.model.cluster import ErasureCode
-from objstore.model.errors import ObjstoreError, StaleEpoch, Unreachable
+from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
 from objstore.ports import Clock
 from objstore.register.acceptor import NONE
-from objstore.repair.following import Digest, FollowedRegisters, Part, digest_of, evened, turned
+from objstore.repair import comparing, following
+from objstore.repair.following import Digest, FollowedRegisters, Part, evened, turned
 from objstore.repair.fragment_survey import FragmentSurvey
 from objstore.repair.inventory import Inventory
 from objstore.repair.last_read import LastRead
@@ -35,8 +37,6 @@ from objstore.wire.messages import (
     NodeStatsReply,
     RegDigested,
     RegDigests,
-    RegPull,
-    RegPulled,
 )
 
 log = logging.getLogger(__name__)
@@ -45,6 +45,9 @@ STATS_TIMEOUT_S = 1.0
 WIDTH = 16  # calls in flight
 JUDGED_AT_ONCE = 200  # between two turns of the event loop: a few ms
 LOADED_AT_ONCE = 100  # registers, for the same reason; up to WIDTH partitions are loaded side by side
+LARGE = 4096  # registers of a partition: few of such are read whole at a time, for memory and for clients
+LARGE_AT_ONCE = 2
+BACKLOGS_AT_ONCE = 4
 SPARSE = 4  # up to so many changed registers are read one by one instead of by a scan
 
 _Counters = tuple[Topology, Mapping[NodeId, tuple[int, Sequence[int]]]]  # of each node: its start, changes by partition
@@ -86,6 +89,7 @@ class Surveyor:
         self._meta: dict[int, _Meta] = {}
         self._fragments = FragmentSurvey(calls, clock, self.inventory.holdings)
         self._registers = FollowedRegisters(calls)
+        self._large = asyncio.Semaphore(LARGE_AT_ONCE)
         self._put_off: set[int] = set()  # partitions that the last look has left for the next one
         self._has_failed = False  # registers of some partition could not be read in this look
         # Counters under which all was read, of registers and of fragments.
@@ -104,6 +108,13 @@ class Surveyor:
         and lacks a partition; or replicas differ, and only the next look tells a write on its way from a missed one."""
         is_first, self._has_failed = not self.stats, False
         self.stats = await self._ask_all(topology)
+        with self._registers.listening(self.stats):
+            await self._read(topology)
+        self.complete = True
+        is_unsure = is_first and (self._has_failed or any(look.suspects for look in self._meta.values()))
+        return bool(self.stats) and not is_unsure
+
+    async def _read(self, topology: Topology) -> None:
         self.inventory.set_cluster(topology, self.stats)
         self.inventory.begin_look()
         needed: dict[int, None] = {}
@@ -124,12 +135,6 @@ class Surveyor:
             self.listed = await self._fragments.read(self.stats, topology.map.partitions, needed)
             self._data_rest = counters if self._fragments.rests(self.stats) else None
         self.inventory.end_look()
-        await self._judge()
-        self.complete = True
-        is_unsure = is_first and (self._has_failed or any(look.suspects for look in self._meta.values()))
-        return bool(self.stats) and not is_unsure
-
-    async def _judge(self) -> None:
         while not self.inventory.is_judged:
             self.inventory.judge(JUDGED_AT_ONCE)
             await asyncio.sleep(0)
@@ -155,9 +160,10 @@ class Surveyor:
         """Load what changed. Returns the data partitions that blobs not seen before are in."""
         topology, now = counters[0], self._clock.monotonic()
         await self._registers.hear(topology, self.stats)
-        due = await self._due(counters, now)
-        digests = await self._digests(due)
         needed: dict[int, None] = {}
+        catching_up = await self._catch_up(topology, needed)
+        due = {p: owners for p, owners in (await self._due(counters, now)).items() if p not in catching_up}
+        digests = await self._digests(due)
         changed = await self._ask_for_changed(topology, due, digests)
         put_off, self._put_off = self._put_off, set()
 
@@ -189,6 +195,43 @@ class Surveyor:
         await in_parallel(WIDTH, due, one)
         self.known_at = max(self.known_at, min(look.known_at for look in self._meta.values()))
         return needed
+
+    async def _catch_up(self, topology: Topology, needed: dict[int, None]) -> set[int]:
+        """Work off backlogs. Returns the partitions that have one again, of what was written meanwhile: they are left
+        to the next look, unless other owners answer than before."""
+        behind, worked_off = self._registers.behind(), set[int]()
+
+        async def one(partition: int) -> None:
+            look = self._meta.get(partition)
+            owners = tuple(node for node in topology.meta_view(partition).sets[0] if node in self.stats)
+            if look is None or look.digest is None or not self._is_majority(topology, partition, owners):
+                return
+            try:
+                if await self._work_off(topology, partition, owners, needed) and owners == look.heard:
+                    worked_off.add(partition)
+            except ObjstoreError as error:
+                log.debug("survey: backlog of partition %d: %s", partition, error)
+
+        if behind:
+            await in_parallel(BACKLOGS_AT_ONCE, behind, one)
+            await self._registers.hear(topology, self.stats)
+        return worked_off.intersection(self._registers.behind())
+
+    async def _work_off(
+        self, topology: Topology, partition: int, owners: Sequence[NodeId], needed: dict[int, None]
+    ) -> bool:
+        """False: owners differ in so many that all has to be compared."""
+        known, left = self.inventory.records.get(partition, {}), 0
+        async with aclosing(self._registers.backlog(partition, owners)) as pages:
+            async for alike, differing in pages:
+                # No digest vouches for a page: owners that lack more than a tombstone may have dropped the partition.
+                sure = [one for one in alike if one.ballot != NONE or one.key not in known or known[one.key].dead]
+                unchanged = self._take_changed(topology, partition, sure, needed)
+                self._registers.caught_up(partition, [one.key for one in sure], unchanged)
+                left += differing + len(alike) - len(sure)
+                if left > following.KEYS_MAX:
+                    return False
+        return True
 
     async def _due(self, counters: _Counters, now: float) -> dict[int, tuple[NodeId, ...]]:
         """Partitions that are to be read, with their owners that answer."""
@@ -301,24 +344,42 @@ class Surveyor:
                 node: {key: ballot for key, ballot, _ in part.found if ballot != NONE} for node, part in changed.items()
             }
             lagging = self._load_lags(partition, ballots, heard)
-            self._take_changed(topology, partition, changed, needed)
+            found = chain.from_iterable(part.found for part in changed.values())
+            self._registers.loaded(partition, self._take_changed(topology, partition, found, needed))
         else:
-            tag = topology.meta_view(partition).tag
-            sources = answering[:1] if agreed is not None else answering
-            ballots = {node: await self._ballots(node, partition, tag) for node in sources}
-            look.digest = None  # whatever happens meanwhile, what is loaded no longer belongs to it
-            lagging = self._load_lags(partition, ballots, heard)
-            if is_majority:
-                self._forget(partition, ballots)
-            is_everybody = len(answering) == len(topology.meta_view(partition).sets[0])
-            await self._load(topology, partition, ballots, needed, is_everybody=is_everybody)
-            records = self.inventory.records.get(partition, {})
-            look.digest = digest_of(records) if is_majority else agreed
+            is_large = max(count for count, _ in seen) > LARGE
+            async with self._large if is_large else nullcontext():
+                lagging = await self._read_whole(topology, partition, answering, heard, agreed, needed)
         if agreed is not None:
             self.disputes.pop(partition, None)
             look.suspects = {}
         self.inventory.set_replicas(partition, len(answering), lagging)
         return len(answering) == len(owners) and is_majority
+
+    async def _read_whole(
+        self,
+        topology: Topology,
+        partition: int,
+        answering: Sequence[NodeId],
+        heard: Collection[NodeId],
+        agreed: Digest | None,
+        needed: dict[int, None],
+    ) -> dict[bytes, int]:
+        """Of one owner if all have `agreed`. Returns as `_load_lags`."""
+        look, view = self._meta[partition], topology.meta_view(partition)
+        sources = answering[:1] if agreed is not None else answering
+        ballots = {node: await comparing.ballots_on(self._calls, node, partition, view.tag) for node in sources}
+        look.digest = None  # whatever happens meanwhile, what is loaded no longer belongs to it
+        differing = await comparing.disputed(ballots)
+        lagging = self._load_lags(partition, differing, heard)
+        known = self.inventory.records.get(partition, {})
+        is_majority = self._is_majority(topology, partition, answering)  # fewer prove nothing: they may have been away
+        for key in comparing.gone(known, ballots) if is_majority else ():
+            self.inventory.set_record(partition, key, None)
+        wanted = await comparing.unread(known, ballots, differing, is_everybody=len(answering) == len(view.sets[0]))
+        await self._load(topology, partition, wanted, needed)
+        look.digest = await comparing.digest_of(self.inventory.records.get(partition, {})) if is_majority else agreed
+        return lagging
 
     def _is_all(self, partition: int, changed: Mapping[NodeId, Part]) -> bool:
         """Whether these owners hold what is loaded but for what has changed."""
@@ -326,53 +387,32 @@ class Surveyor:
         return digest is not None and all(turned(digest, known, one.found) == one.whole for one in changed.values())
 
     def _take_changed(
-        self, topology: Topology, partition: int, changed: Mapping[NodeId, Part], needed: dict[int, None]
-    ) -> None:
+        self, topology: Topology, partition: int, found: Iterable[StateOf], needed: dict[int, None]
+    ) -> set[bytes]:
+        """Returns the keys that were known so."""
         look, known = self._meta[partition], self.inventory.records.get(partition, {})
-        found = chain.from_iterable(part.found for part in changed.values())
         newest = {one.key: one for one in sorted(found, key=attrgetter("ballot"))}
         held = {key: known[key].ballot if key in known else NONE for key in newest}
         # What only a silent owner has accepted stays known; a register that all have forgotten does not.
         new = [one for key, one in newest.items() if one.ballot > held[key] or (one.ballot == NONE != held[key])]
         assert look.digest is not None
         look.digest = turned(look.digest, known, new)
-        self._registers.loaded(partition, newest.keys() - {one.key for one in new})
         if self._take(topology, partition, new, needed):
             self.inventory.end_parts(partition)
+        return newest.keys() - {one.key for one in new}
 
     @staticmethod
     def _is_majority(topology: Topology, partition: int, answering: Sequence[NodeId]) -> bool:
         return len(answering) > len(topology.meta_view(partition).sets[0]) // 2
 
-    async def _ballots(self, node: NodeId, partition: int, tag: int) -> dict[bytes, bytes]:
-        """What a node accepted; StaleEpoch if it knows a newer layout, under which it may have dropped everything."""
-        if not self._calls.is_up(node):
-            raise Unreachable(f"node {node} has fallen silent during this look")
-        found: dict[bytes, bytes] = {}
-        after = b""
-        while True:
-            request = RegPull(partition, after, limits.SCAN_RECORDS_MAX, ballots_only=True)
-            page, _ = await ask(self._calls, node, request, RegPulled, timeout_s=limits.RPC_TIMEOUT_S)
-            if page.fence > tag:
-                raise StaleEpoch(f"partition {partition} is fenced at {page.fence} on node {node}")
-            for i, key in enumerate(page.keys):
-                ballot = page.ballots[16 * i : 16 * i + 16]
-                if any(ballot):  # else it was promised only
-                    found[key] = ballot
-            if not page.more or not page.keys:
-                return found
-            after = page.keys[-1]
-
-    def _load_lags(
-        self, partition: int, ballots: Mapping[NodeId, Mapping[bytes, bytes]], heard: Collection[NodeId]
-    ) -> dict[bytes, int]:
+    def _load_lags(self, partition: int, ballots: comparing.Ballots, heard: Collection[NodeId]) -> dict[bytes, int]:
         """Registers by the number of owners that lack their newest state, and did in the last look: else it may be on
         its way, as a ballot does not tell since when (INV-27). Of who was not heard then nothing good is assumed."""
         look = self._meta[partition]
         suspects: dict[bytes, bytes] = {}
         disputes: list[Dispute] = []
         lags: dict[bytes, int] = {}
-        for key, (ballot, source) in _newest(ballots).items():
+        for key, (ballot, source) in comparing.newest(ballots).items():
             lagging = tuple(node for node, held in ballots.items() if held.get(key, b"") < ballot)
             if not lagging:
                 continue
@@ -388,30 +428,9 @@ class Surveyor:
         self.disputes[partition] = disputes
         return lags
 
-    def _forget(self, partition: int, ballots: Mapping[NodeId, Mapping[bytes, bytes]]) -> None:
-        """Registers that a majority knows nothing of. Fewer owners prove nothing: they may have been away."""
-        known = self.inventory.records.get(partition, {})
-        for key in [key for key in known if not any(key in held for held in ballots.values())]:
-            self.inventory.set_record(partition, key, None)
-
     async def _load(
-        self,
-        topology: Topology,
-        partition: int,
-        ballots: Mapping[NodeId, Mapping[bytes, bytes]],
-        needed: dict[int, None],
-        *,
-        is_everybody: bool,
+        self, topology: Topology, partition: int, wanted: Mapping[NodeId, Sequence[bytes]], needed: dict[int, None]
     ) -> None:
-        """Decode registers whose newest ballot is not the one that was decoded. A lower one only if all owners answer:
-        then the higher was never chosen, and is gone with whoever had it."""
-        known = self.inventory.records.get(partition, {})
-        newest = _newest(ballots)
-        wanted: dict[NodeId, list[bytes]] = {}
-        for key, (ballot, source) in newest.items():
-            record = known.get(key)
-            if record is None or record.ballot < ballot or (is_everybody and record.ballot > ballot):
-                wanted.setdefault(source, []).append(key)
         tag = topology.meta_view(partition).tag
         uploads = False
         try:
@@ -459,12 +478,3 @@ def _moved(before: _Counters | None, now: _Counters) -> Collection[int]:
             return everything
         moved.update(compress(everything, map(ne, changes, changes_then)))
     return moved
-
-
-def _newest(ballots: Mapping[NodeId, Mapping[bytes, bytes]]) -> dict[bytes, tuple[bytes, NodeId]]:
-    newest: dict[bytes, tuple[bytes, NodeId]] = {}
-    for node, held in ballots.items():
-        for key, ballot in held.items():
-            if key not in newest or ballot > newest[key][0]:
-                newest[key] = (ballot, node)
-    return newest

@@ -31,7 +31,8 @@ log = logging.getLogger(__name__)
 
 PARTITIONS_MAX = 8  # looked at in one round
 REGISTERS_MAX = 4 * limits.SCAN_RECORDS_MAX  # forgotten in one round, per partition
-AGAIN_S = 60.0  # until a partition is looked at again, unless there is more to do at once
+AGAIN_S = 60.0  # until a partition is looked at again, unless there is more to do at once,
+REGISTERS_PER_S = 25  # ... or as long as this takes for its other registers: a look reads all of them on every owner
 
 
 class Tombstones:
@@ -55,7 +56,8 @@ class Tombstones:
             wait_s = self._age_s - self._oldest_age_s(tombstones.values())
             if wait_s <= 0:
                 looked += 1
-                wait_s = min(AGAIN_S, self._age_s)
+                others = len(self._inventory.records[partition]) - len(tombstones)
+                wait_s = max(min(AGAIN_S, self._age_s), others / REGISTERS_PER_S)
                 try:
                     wait_s *= not await self._collect(topology, partition, dict(tombstones))
                 except ObjstoreError as error:

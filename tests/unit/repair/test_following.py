@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
+from typing import Any
 
 import pytest
 
@@ -67,7 +68,35 @@ def test_no_partition_is_read_whole_because_more_was_written_meanwhile() -> None
     run(main, 23)
 
 
-def test_a_write_that_one_replica_has_missed_is_found_among_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nor_because_one_look_took_longer_than_nodes_remember(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As the reading of a large partition does; then that would never end."""
+    monkeypatch.setattr(changed, "KEPT", 150)
+    monkeypatch.setattr(following, "LISTEN_S", 0.1)
+    monkeypatch.setattr(following, "BACKLOG_KEYS", 16)
+
+    async def main() -> None:
+        async with MappedCluster(23) as sim, busy(sim) as looker:
+            read, known = looker.surveyor._fragments.read, sum(looker.inventory.tally.histogram)
+
+            async def slowly(*arguments: Any) -> bool:
+                await asyncio.sleep(8)
+                return await read(*arguments)
+
+            with monkeypatch.context() as slow:
+                slow.setattr(looker.surveyor._fragments, "read", slowly)
+                await looker.look(1)
+            await looker.look(8)
+            assert sum(looker.inventory.tally.histogram) > known + 4 * changed.KEPT
+            assert not looker.calls.count["RegPull"]
+            assert sum(looker.inventory.tally.histogram[:6]) == 0
+
+    run(main, 23)
+
+
+@pytest.mark.parametrize("backlog_s", [0, 6])
+def test_a_write_that_one_replica_has_missed_is_found_among_the_others(
+    backlog_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     accepting, deaf = RegisterStore._accepting, []
 
     def unless_deaf(store: RegisterStore, request: RegAccept, data: bytes) -> object:
@@ -81,6 +110,7 @@ def test_a_write_that_one_replica_has_missed_is_found_among_the_others(monkeypat
     async def main() -> None:
         async with MappedCluster(23) as sim, busy(sim) as looker:
             await put(sim, "missed", 100)
+            await asyncio.sleep(backlog_s)
             await looker.look(6)
             disputes = [one for some in looker.surveyor.disputes.values() for one in some]
             assert [(one.key[17:], len(one.lagging)) for one in disputes] == [(b"missed", 1)]

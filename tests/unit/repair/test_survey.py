@@ -18,7 +18,7 @@ from objstore.model.records import Space
 from objstore.node import changed
 from objstore.ports import Buffer
 from objstore.repair import surveyor
-from objstore.repair.following import digest_of
+from objstore.repair.comparing import digest_of
 from objstore.repair.reading import read_record
 from objstore.repair.record import Record
 from objstore.repair.surveyor import Surveyor
@@ -212,7 +212,7 @@ async def check_records(looker: Looker) -> None:
         owners = topology.meta_view(partition).sets[0]
         held = {(told[node].counts[partition], told[node].digests[partition]) for node in owners}
         records = looker.inventory.records.get(partition, {})
-        read = digest_of(records)
+        read = await digest_of(records)
         if len(held) == 1:
             assert held == {read}, partition
             compared += bool(records)
