@@ -63,12 +63,14 @@ class FollowedRegisters:
         self._marks: dict[NodeId, int] = {}  # up to which all is among the changed
         self._changed: dict[int, dict[bytes, bool]] = {}  # by partition: keys, and whether they were read in vain
 
-    async def hear(self, topology: Topology, stats: Mapping[NodeId, NodeStatsReply]) -> None:
-        """What has changed until these `stats`, and perhaps a little later."""
+    async def hear(
+        self, topology: Topology, stats: Mapping[NodeId, NodeStatsReply], *, until_now: bool = False
+    ) -> None:
+        """What has changed until these `stats`, and perhaps a little later; or `until_now`."""
 
         async def one(node: NodeId) -> None:
             now = stats[node].mark
-            if self._heard_to.setdefault(node, now) != now and not await self._ask(node):
+            if (self._heard_to.setdefault(node, now) != now or until_now) and not await self._ask(node):
                 self._heard_to[node] = now
 
         await in_parallel(WIDTH, stats, one)
@@ -116,7 +118,7 @@ class FollowedRegisters:
     ) -> AsyncGenerator[tuple[list[StateOf], int], None]:
         """What has changed there, page by page: registers that these owners hold alike, and how many they do not.
         Raises an ObjstoreError."""
-        keys = list(self._changed[partition])
+        keys = sorted(self._changed[partition])
         for at in range(0, len(keys), BACKLOG_KEYS):
             request = RegLook([partition], [some := keys[at : at + BACKLOG_KEYS]])
             asked = (ask(self._calls, node, request, RegLooked, timeout_s=limits.RPC_TIMEOUT_S) for node in owners)
@@ -137,8 +139,8 @@ class FollowedRegisters:
                 changed[key] = True
 
     def knows(self, partition: int) -> bool:
-        """Whether some registers are known to have changed, and not too many."""
-        return 0 < len(self._changed.get(partition, ())) <= KEYS_MAX
+        """Whether some registers are known to have changed, or were just caught up with, and not too many."""
+        return partition in self._changed and len(self._changed[partition]) <= KEYS_MAX
 
     def has_many(self, partition: int) -> bool:
         """Whether they are worth a message, and better read before they are too many."""

@@ -48,6 +48,7 @@ LOADED_AT_ONCE = 100  # registers, for the same reason; up to WIDTH partitions a
 LARGE = 4096  # registers of a partition: few of such are read whole at a time, for memory and for clients
 LARGE_AT_ONCE = 2
 BACKLOGS_AT_ONCE = 4
+BACKLOG_ROUNDS = 8  # each is a fraction of the one before, unless writers are faster than the survey
 SPARSE = 4  # up to so many changed registers are read one by one instead of by a scan
 
 _Counters = tuple[Topology, Mapping[NodeId, tuple[int, Sequence[int]]]]  # of each node: its start, changes by partition
@@ -161,8 +162,8 @@ class Surveyor:
         topology, now = counters[0], self._clock.monotonic()
         await self._registers.hear(topology, self.stats)
         needed: dict[int, None] = {}
-        catching_up = await self._catch_up(topology, needed)
-        due = {p: owners for p, owners in (await self._due(counters, now)).items() if p not in catching_up}
+        await self._catch_up(topology, needed)
+        due = await self._due(counters, now)
         digests = await self._digests(due)
         changed = await self._ask_for_changed(topology, due, digests)
         put_off, self._put_off = self._put_off, set()
@@ -196,26 +197,27 @@ class Surveyor:
         self.known_at = max(self.known_at, min(look.known_at for look in self._meta.values()))
         return needed
 
-    async def _catch_up(self, topology: Topology, needed: dict[int, None]) -> set[int]:
-        """Work off backlogs. Returns the partitions that have one again, of what was written meanwhile: they are left
-        to the next look, unless other owners answer than before."""
-        behind, worked_off = self._registers.behind(), set[int]()
+    async def _catch_up(self, topology: Topology, needed: dict[int, None]) -> None:
+        """Work off backlogs, and those of what was written meanwhile. Where one is left the partition is read whole."""
+        hopeless: set[int] = set()
 
         async def one(partition: int) -> None:
             look = self._meta.get(partition)
             owners = tuple(node for node in topology.meta_view(partition).sets[0] if node in self.stats)
+            hopeless.add(partition)
             if look is None or look.digest is None or not self._is_majority(topology, partition, owners):
                 return
             try:
-                if await self._work_off(topology, partition, owners, needed) and owners == look.heard:
-                    worked_off.add(partition)
+                if await self._work_off(topology, partition, owners, needed):
+                    hopeless.remove(partition)
             except ObjstoreError as error:
                 log.debug("survey: backlog of partition %d: %s", partition, error)
 
-        if behind:
+        for _ in range(BACKLOG_ROUNDS):
+            if not (behind := [partition for partition in self._registers.behind() if partition not in hopeless]):
+                return
             await in_parallel(BACKLOGS_AT_ONCE, behind, one)
-            await self._registers.hear(topology, self.stats)
-        return worked_off.intersection(self._registers.behind())
+            await self._registers.hear(topology, self.stats, until_now=True)
 
     async def _work_off(
         self, topology: Topology, partition: int, owners: Sequence[NodeId], needed: dict[int, None]

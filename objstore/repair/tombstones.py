@@ -56,10 +56,12 @@ class Tombstones:
             wait_s = self._age_s - self._oldest_age_s(tombstones.values())
             if wait_s <= 0:
                 looked += 1
-                others = len(self._inventory.records[partition]) - len(tombstones)
-                wait_s = max(min(AGAIN_S, self._age_s), others / REGISTERS_PER_S)
+                wait_s = min(AGAIN_S, self._age_s)
+                view, others = topology.meta_view(partition), len(self._inventory.records[partition]) - len(tombstones)
                 try:
-                    wait_s *= not await self._collect(topology, partition, dict(tombstones))
+                    if len(view.sets) == 1:
+                        has_more = await self._collect(view, partition, dict(tombstones))
+                        wait_s = 0.0 if has_more else max(wait_s, others / REGISTERS_PER_S)
                 except ObjstoreError as error:
                     log.info("deleted keys of partition %d are kept for now: %s", partition, error)
             self._due[partition] = now + wait_s
@@ -71,11 +73,8 @@ class Tombstones:
         oldest = min(one.floor for one in tombstones)
         return (self._clock.wall_ms() - (Ballot.unpack(oldest).time >> 16)) / 1000
 
-    async def _collect(self, topology: Topology, partition: int, tombstones: dict[bytes, Tombstone]) -> bool:
+    async def _collect(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone]) -> bool:
         """True if there is more to do at once."""
-        view = topology.meta_view(partition)
-        if len(view.sets) > 1:
-            return False
         owners = view.sets[0]
         found = await self._plan(view, partition, tombstones)
         if found is None:

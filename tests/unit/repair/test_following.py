@@ -138,6 +138,21 @@ def test_what_a_first_look_has_guessed_is_not_shown_though_nodes_forget_what_has
     run(main, 23)
 
 
+def test_nor_though_a_backlog_has_come_since_that_look(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(following, "BACKLOG_KEYS", 16)
+
+    async def main() -> None:
+        async with MappedCluster(23) as sim, busy(sim) as looker:
+            new = Surveyor(looker.calls, SimClock(sim.loop), sim.code)
+            assert not await new.look(looker.inventory.topology)
+            await asyncio.sleep(8)
+            looker.calls.count.clear()
+            assert await new.look(looker.inventory.topology)
+            assert sum(new.inventory.tally.histogram[:6]) == 0 and not looker.calls.count["RegPull"]
+
+    run(main, 23)
+
+
 def test_who_has_not_told_of_a_register_holds_it_as_it_is_known() -> None:
     ballot = bytes(15) + b"\x01"
     known = {b"old": Record(ballot)}
