@@ -108,13 +108,15 @@ def test_the_store_of_the_coordinator_rots(cluster: LocalCluster) -> None:
 def test_a_large_index_is_read_whole_only_after_a_crash() -> None:
     with LocalCluster(3, "1+1") as cluster:
         cluster.wait_healthy(60)
-        client, data, body = cluster.s3_client(), cluster.folder / "data" / "n1", b"\xab" * 30_000
+        client, data, body = cluster.s3_client(), cluster.folder / "data" / "n1", b"body"
+        header = "w" * 7000  # it makes the state long: that has pages of its own in the index
         client.create_bucket("rot")
-        for number in range(SMALL_BYTES // len(body) + 1):
-            client.put("rot", f"k{number}", body)
+        headed = cluster.boto3_client()
+        for number in range(SMALL_BYTES // (2 * PAGE) + 1):
+            headed.put_object(Bucket="rot", Key=f"k{number}", Body=body, ContentDisposition=header)
         cluster.stop("n1")
         raw = bytearray((data / "index" / "data.mdb").read_bytes())
-        raw[raw.index(body) // PAGE * PAGE + 14] = 1  # the value has 65,536 pages more, says its first
+        raw[raw.index(header.encode()) // PAGE * PAGE + 14] = 1  # the value has 65,536 pages more, says its first
         (data / "index" / "data.mdb").write_bytes(raw)
         cluster.start("n1")
         cluster.kill("n1")

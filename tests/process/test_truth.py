@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import json
 import subprocess
 import sys
@@ -78,7 +79,7 @@ def missing(folders: dict[str, Path], gone: set[str]) -> set[tuple[bytes, int]]:
     """(blob, shard) of live objects that no node that lives has a good envelope of."""
     found: dict[bytes, set[int]] = {}
     for name, folder in folders.items():
-        for volume in sorted(folder.rglob("*.vol")) if folder.exists() else ():
+        for volume in sorted(map(Path, glob.glob(f"{folder}/volumes/*.vol"))):  # it may be erased meanwhile
             for place in _places(name, volume):
                 shards = found.setdefault(place.header.blob, set())
                 if name not in gone and _is_good(place):
