@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,7 +15,7 @@ from objstore.engine.calls import ask
 from objstore.model.clock import Ballot
 from objstore.model.limits import KIB, MIB, PARTITION_BITS
 from objstore.model.survey import RepairControl
-from objstore.placement.topology import Topology
+from objstore.placement.topology import MetaView
 from objstore.register.forgetting import Tombstone
 from objstore.repair import garbage, term
 from objstore.repair.dispatcher import Failure
@@ -67,7 +68,7 @@ def test_every_partition_has_its_tombstones_forgotten_while_clients_go_on_deleti
         served: set[int] = set()
 
         class Instant(Tombstones):
-            async def _collect(self, topology: Topology, partition: int, tombstones: dict[bytes, Tombstone]) -> bool:
+            async def _collect(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone]) -> bool:
                 served.add(partition)
                 for key, one in tombstones.items():
                     if self._oldest_age_s([one]) >= self._age_s:
@@ -75,6 +76,7 @@ def test_every_partition_has_its_tombstones_forgotten_while_clients_go_on_deleti
                 return False
 
         unused: Any = None
+        at_rest: Any = SimpleNamespace(meta_view=lambda partition: MetaView(2, ((),)))
         tombstones, partitions, made = Instant(unused, clock, inventory, 60.0), 1 << PARTITION_BITS, 0
         for second in range(1, 400):
             while made < second * partitions // 60:
@@ -82,7 +84,7 @@ def test_every_partition_has_its_tombstones_forgotten_while_clients_go_on_deleti
                 record = Record(ballot, dead=Tombstone(ballot, ballot))
                 inventory.set_record(made % partitions, bytes(16) + b"\x01%d" % made, record)
                 made += 1
-            await tombstones.collect(unused, lambda: True)
+            await tombstones.collect(at_rest, lambda: True)
             await asyncio.sleep(term.TEND_S)
         assert len(served) == partitions
 
