@@ -254,7 +254,7 @@ class Journal:
         for record in records:
             pieces += form.frame(record, salt)
             spots.append(SPOT.pack(number, at))
-            at += form.FRAME_BYTES + len(record)
+            at += form.framed_length(record)
         return Batch(file, salt, number, start, b"".join(pieces), spots, ended)
 
     def append(self, batch: Batch) -> None:

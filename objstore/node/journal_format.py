@@ -31,7 +31,6 @@ _MAGIC = b"objsrec\n"
 _COPY = struct.Struct(">8sB32s16sI8sQ")  # magic, format, cluster, node, number, salt, checksum
 HEADER_BYTES = 2 * _COPY.size
 _FRAME = struct.Struct(">4sIQ")  # mark, length, checksum of length and record
-FRAME_BYTES = _FRAME.size
 _MARK_BYTES = 4
 _LENGTH = struct.Struct(">I")
 _WINDOW = MIB
