@@ -12,6 +12,7 @@ their transaction within the call, so no reader pins old pages.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import mmap
 import os
@@ -181,6 +182,14 @@ class LmdbKV:
             return used, int(self._env.info()["map_size"])
         except lmdb.Error as error:
             raise _as_os_error(error) from error
+
+    def prefetch(self) -> None:
+        """Bring the file into the page cache, from end to end: in the order of their keys its pages lie anywhere, and
+        would be waited for one by one. What the medium does not give is left to whoever needs it."""
+        chunk = bytearray(MIB)
+        with contextlib.suppress(OSError), open(os.path.join(self.path, "data.mdb"), "rb", buffering=0) as file:
+            while file.readinto(chunk):
+                pass
 
     def walk(self) -> None:
         """Read every page in use, those of LMDB's list of free pages too, which no row shows and every commit needs:

@@ -19,6 +19,7 @@ from collections.abc import Sequence
 
 from objstore.adapters.disk import LocalDisk
 from objstore.adapters.kv import LmdbKV
+from objstore.adapters.process import memory_bytes
 from objstore.model.errors import Fatal
 from objstore.model.limits import MIB
 from objstore.node import damage
@@ -26,6 +27,7 @@ from objstore.node.sealed import SealedKV
 from objstore.ports import DamagedKV
 
 SMALL_BYTES = 32 * MIB  # of a store that is always read whole
+CACHED_SHARE = 0.5  # of the memory: a larger store would be gone from the page cache before its rows are read
 _FOUND = 3  # exit code of the child: damaged, and stdout says how
 _BY_READING = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE, signal.SIGILL)
 
@@ -71,8 +73,10 @@ def _damage_in(path: str, tables: Sequence[str], counted: Sequence[str], whole_b
 
 def check(path: str, tables: Sequence[str], counted: Sequence[str], whole_bytes: int) -> None:
     """Raises DamagedKV. A store of up to `whole_bytes` is read whole."""
-    kv = LmdbKV(path, tables)
-    if os.path.getsize(os.path.join(path, "data.mdb")) <= whole_bytes:
+    kv, size = LmdbKV(path, tables), os.path.getsize(os.path.join(path, "data.mdb"))
+    if size <= memory_bytes() * CACHED_SHARE:
+        kv.prefetch()
+    if size <= whole_bytes:
         kv.walk()
     SealedKV(kv, counted).check()
     kv.close()

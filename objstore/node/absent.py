@@ -31,9 +31,10 @@ class AbsentRegisters:
         """Blocking, at start."""
         self._floors.update(rows.floors(self._kv))
 
-    def recall(self, partition: int, reserved: bytes) -> None:
-        """At start, from its row."""
-        self._reserved[partition] = reserved
+    def recall(self, partition: int) -> None:
+        """At start: it has a row."""
+        place = rows.place_of(partition, b"")
+        self._reserved[partition] = rows.load(self._kv, place, None, ahead=self._commits.ahead).acceptor.promised
 
     def floor(self, partition: int) -> bytes:
         return self._floors.get(partition, NONE)

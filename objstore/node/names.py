@@ -7,7 +7,7 @@ then ask, which is slow and not wrong.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from objstore.model.buffers import untouched_zeros
@@ -19,16 +19,15 @@ _PAGE_WORDS: Final = 512
 
 
 class Names:
-    def __init__(self, places: Iterable[bytes], fence: int) -> None:
-        """Blocking. `places`: of all rows. `fence`: the highest."""
+    def __init__(self, keys: Iterable[tuple[int, Sequence[bytes]]], fence: int) -> None:
+        """Blocking. `keys`: of all rows, some of a partition at a time. `fence`: the highest."""
         self._fence = fence
         self._folders: set[bytes] = set()  # places up to a slash, all of whose folders are there
         found = array("Q")
-        for place in places:
-            partition = int.from_bytes(place[:2])
-            found.append(name_of(partition, place[2:]))
-            if (above := place[: place.rfind(b"/") + 1]) not in self._folders:
-                found.extend(self._new_folders(partition, above))
+        for partition, some in keys:
+            found.extend([name_of(partition, key) for key in some])
+            for above in dict.fromkeys([key[: key.rfind(b"/") + 1] for key in some]):
+                found.extend(self._new_folders(partition, partition.to_bytes(2) + above))
         self.board_words = NAMES_AT + max(WORDS_MIN, len(found))
         self._board = untouched_zeros(8 * self.board_words).cast("Q")
         for name in found:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import struct
 from array import array
 from collections.abc import Sequence
+from functools import reduce
+from operator import xor
 from typing import Final, NamedTuple
 
 import msgspec
@@ -46,12 +48,14 @@ class Totals:
         self.live = array("Q", bytes(8 * partitions))  # their bytes in the record journal
         self.changes = array("Q", bytes(8 * partitions))
 
-    def find(self, row: rows.Row) -> None:
-        """It was there at the start."""
-        partition = int.from_bytes(row.place[:2], "big")
-        self.counts[partition] += 1
-        self.digests[partition] ^= hash_of(row.place[2:], row.accepted)
-        self.live[partition] += row.record_length
+    def find(self, found: rows.Briefs) -> None:
+        """These were there at the start."""
+        hashes = [
+            hash_of(key, ballot) for key, ballot in zip(found.keys, found.accepted, strict=True) if ballot != NONE
+        ]
+        self.counts[found.partition] += len(hashes)
+        self.digests[found.partition] ^= reduce(xor, hashes, 0)
+        self.live[found.partition] += found.record_bytes
 
     def add(self, step: Step) -> None:
         partition, key = step.partition, step.place[2:]

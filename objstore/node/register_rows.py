@@ -156,7 +156,7 @@ def removing(kv: KV, partition: int) -> list[Write]:
 
 def unpack(key: bytes, raw: bytes) -> Row:
     if len(raw) < _ROW.size or raw[0] not in _FORMATS:
-        raise Corrupt(f"a register row has format {raw[:1].hex()}, which this release does not know")
+        raise _unknown(raw)
     _, promised, accepted, listing_length, state_length, data_length, place_length = _ROW.unpack_from(raw)
     at = _ROW.size
     place = raw[at : at + place_length] if place_length else key
@@ -164,6 +164,10 @@ def unpack(key: bytes, raw: bytes) -> Row:
     listing = raw[at : at + listing_length]
     end = len(raw) - SPOT.size if raw[0] == _POINTING else len(raw)
     return Row(place, promised, accepted, listing, raw[at + listing_length : end], state_length, data_length, raw[end:])
+
+
+def _unknown(raw: bytes) -> Corrupt:
+    return Corrupt(f"a register row has format {raw[:1].hex()}, which this release does not know")
 
 
 class Written(NamedTuple):
@@ -350,10 +354,34 @@ def used_partitions(kv: Scans) -> Iterator[int]:
         start = successor(partition)
 
 
-def all_rows(kv: Scans) -> Iterator[Row]:
-    """In the order of the store, which is not exactly that of the places."""
-    for key, raw in rows_of(kv, REG):
-        yield unpack(key, raw)
+class Briefs(NamedTuple):
+    """Some rows of one partition, column by column: what is kept of them in memory."""
+
+    partition: int
+    keys: list[bytes]  # b"": the row of its absent registers
+    accepted: list[bytes]
+    record_bytes: int  # of the values in the record journal
+
+
+def briefs(kv: Scans) -> Iterator[Briefs]:
+    """Of all rows, in the order of the store, which is not exactly that of the places."""
+    scan, empty = kv.with_seals if isinstance(kv, SealedKV) else kv.scan, value_length(0, 0, 0, 0)
+    for partition in used_partitions(kv):
+        start, end = place_of(partition, b""), successor(place_of(partition, b""))
+        while found := scan(REG, start, end, limit=PAGE):
+            keys, ballots, size = [], [], 0
+            for place, raw in found:
+                if len(raw) < _ROW.size or raw[0] not in _FORMATS:
+                    raise _unknown(raw)
+                _, _, accepted, listing, state, data, long = _ROW.unpack_from(raw)
+                keys.append(key := raw[_ROW.size + 2 : _ROW.size + long] if long else place[2:])
+                ballots.append(accepted)
+                if accepted != NONE:
+                    size += empty + len(key) + listing + state + data
+            yield Briefs(partition, keys, ballots, size)
+            if len(found) < PAGE:
+                break
+            start = found[-1][0] + b"\x00"
 
 
 def ordered(kv: Scans, start: bytes, end: bytes | None, *, page: int = PAGE) -> Iterator[Row]:

@@ -101,14 +101,13 @@ class RegisterStore:
         self._absent.recover()
         self.names = Names(self._recalled(), max(self._fences))
 
-    def _recalled(self) -> Iterator[bytes]:
-        """Takes note of every row, and yields its place."""
-        for row in rows.all_rows(self._commits.laid_over()):
-            if len(row.place) == 2:
-                self._absent.recall(int.from_bytes(row.place, "big"), row.promised)
-            elif row.is_written:
-                self.totals.find(row)
-            yield row.place
+    def _recalled(self) -> Iterator[tuple[int, list[bytes]]]:
+        """Takes note of every row, and yields their partitions and keys."""
+        for found in rows.briefs(self._commits.laid_over()):
+            if not found.keys[0]:
+                self._absent.recall(found.partition)
+            self.totals.find(found)
+            yield found.partition, found.keys
 
     @property
     def count(self) -> int:

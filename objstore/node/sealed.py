@@ -14,9 +14,12 @@ goes on after that may have forgotten a promise.
 
 from __future__ import annotations
 
+import struct
 from array import array
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
+from itertools import repeat
+from operator import itemgetter
 
 import xxhash
 
@@ -160,9 +163,9 @@ class SealedKV:
         total, names = 0, array("Q")
         for table in sorted(self._counted):
             for rows in self._verified(table):
-                total += sum([int.from_bytes(raw[-SEAL_BYTES:]) for _, raw in rows])
+                total += sum(struct.unpack(f">{len(rows)}Q", b"".join([raw[-SEAL_BYTES:] for _, raw in rows])))
                 if remember:
-                    names.extend([_name(table, key) for key, _ in rows])
+                    names.extend(map(xxhash.xxh3_64_intdigest, map(itemgetter(0), rows), repeat(_seed(table))))  # _name
         for table in also:
             for _ in self._verified(table):
                 pass

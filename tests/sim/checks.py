@@ -102,7 +102,7 @@ def written_on(machine: SimNode) -> Iterator[tuple[bytes, register_rows.Held]]:
     """(place, register) of all that was accepted and is durable, with the rows that wait behind the journal."""
     assert machine.service is not None
     commits = machine.service._commits
-    places = {row.place: None for row in register_rows.all_rows(machine.rows)}
+    places = {row.place: None for row in register_rows.ordered(machine.rows, b"", None)}
     for (table, key), raw in commits.ahead.items():
         if table == register_rows.REG and raw is not None:
             places[register_rows.unpack(key, raw).place] = None

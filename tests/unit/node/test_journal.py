@@ -52,7 +52,7 @@ Told = dict[tuple[int, bytes], tuple[bytes, bytes, bytes, bytes]]  # partition, 
 
 def told_by_rows(rig: Rig) -> Told:
     found: Told = {}
-    for row in rows.all_rows(rig.rows):
+    for row in rows.ordered(rig.rows, b"", None):
         if row.is_written:
             held = rows.load(rig.rows, row.place, rig.journal)
             partition = int.from_bytes(row.place[:2], "big")

@@ -82,7 +82,7 @@ def test_nothing_is_lacking_on_a_board_that_has_no_names_yet() -> None:
 
 @given(st.lists(NAME, min_size=1, max_size=4), st.sampled_from([bytes(16), b"/" * 16]), NAME)
 def test_no_range_that_has_a_key_lacks_its_folder(names: list[bytes], bucket: bytes, other: bytes) -> None:
-    board = board_of(Names([place_of(47, key(name, bucket)) for name in names], 0))  # 47 is a slash
+    board = board_of(Names([(47, [key(name, bucket) for name in names])], 0))  # 47 is a slash
     for name in names:
         leads = [name[:length] for length in range(len(name) + 1)]
         ranges = [(lead, after_prefix(lead)) for lead in leads] + [(other, after_prefix(lead)) for lead in leads]
@@ -93,7 +93,7 @@ def test_no_range_that_has_a_key_lacks_its_folder(names: list[bytes], bucket: by
 
 def test_a_node_that_starts_with_many_names_has_room_for_more(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("objstore.node.names.WORDS_MIN", WORDS_MIN // 1000)
-    names = Names([place_of(P, key(b"%d" % number)) for number in range(5001)], 0)
+    names = Names([(P, [key(b"%d" % number) for number in range(5001)])], 0)
     board = board_of(names)
     for number in range(5001, 20_000):
         names.add(P, place_of(P, key(b"%d" % number)))
@@ -103,5 +103,5 @@ def test_a_node_that_starts_with_many_names_has_room_for_more(monkeypatch: pytes
 
 def test_folders_that_many_keys_share_take_room_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("objstore.node.names.WORDS_MIN", 1)
-    names = Names([place_of(P, key(b"a/b/c/d/%d/x" % number)) for number in range(3000)], 0)
+    names = Names([(P, [key(b"a/b/c/d/%d/x" % number)]) for number in range(3000)], 0)
     assert names.board_words - NAMES_AT < 6100

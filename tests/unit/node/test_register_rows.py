@@ -13,7 +13,9 @@ from msgspec.structs import replace
 from objstore.model.clock import Ballot
 from objstore.model.errors import Corrupt
 from objstore.node import register_rows as rows
+from objstore.node import sealed
 from objstore.node.register_rows import CUT, DATA_IN_INDEX_MAX, INLINE, NOTHING, REG, TABLES, Held
+from objstore.node.sealed import SealedKV
 from objstore.ports import DamagedKV
 from objstore.register.acceptor import AcceptorState
 from tests.sim.kv import SimKV
@@ -99,6 +101,23 @@ def test_a_value_that_became_small_leaves_nothing_behind() -> None:
     assert len(kv.scan(INLINE, b"")) == 1
 
 
+@settings(max_examples=100, deadline=None)
+@given(places=st.sets(NAMES.filter(lambda place: len(place) > 1), max_size=30), page=st.integers(1, 7))
+def test_briefs_say_of_all_rows_what_each_says_of_itself(places: set[bytes], page: int) -> None:
+    kv = SealedKV(SimKV((*TABLES, sealed.TABLE)), (REG,))
+    promised = replace(NOTHING, acceptor=AcceptorState(Ballot(3, 1), NOTHING.acceptor.accepted))
+    for number, place in enumerate(sorted(places)):
+        value = held(number + 1, state=b"s" * 100 * number, data=b"d" * number) if number % 3 else promised
+        kv.commit(rows.writes_for(place, value, NOTHING))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(rows, "PAGE", page)
+        briefs = list(rows.briefs(kv))
+    told = [(rows.place_of(one.partition, key), one.accepted[i]) for one in briefs for i, key in enumerate(one.keys)]
+    there = list(rows.ordered(kv, b"", None))
+    assert sorted(told) == [(row.place, row.accepted) for row in there]
+    assert sum(one.record_bytes for one in briefs) == sum(row.record_length for row in there if row.is_written)
+
+
 def test_removing_a_partition_leaves_the_others() -> None:
     kv = SimKV(TABLES)
     keys = [b"k", b"k" * 1000]
@@ -106,7 +125,7 @@ def test_removing_a_partition_leaves_the_others() -> None:
         for key in keys:
             put(kv, rows.place_of(partition, key), held(7, data=b"d"))
     kv.commit(rows.removing(kv, 1))
-    assert [row.place for row in rows.all_rows(kv)] == [rows.place_of(2, key) for key in keys]
+    assert [row.place for row in rows.ordered(kv, b"", None)] == [rows.place_of(2, key) for key in keys]
     assert len(kv.scan(INLINE, b"")) == 2
 
 
