@@ -8,20 +8,31 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from objstore.model.ids import BucketId
-from objstore.model.limits import MIB, SCAN_BOUND_BYTES_MAX
+from objstore.model.limits import MIB, SCAN_BOUND_BYTES_MAX, SCAN_RECORDS_MAX
 from objstore.model.records import Space
 from objstore.register.scan import FLAT, Rollup, after
 from objstore.wire.messages import Page
 
 BYTES_MAX = 32 * MIB  # some 150,000 keys, unless whoever makes it has more to spare
+WALK_PAGES = 2  # so much was read of a partition up to where a list begins: it walks,
+AHEAD_PAGES = 8  # ... and as much as it has behind it is read ahead, up to this
 _ROW_BYTES = 100  # of the objects that hold a name and its listing, or the two ends of a range
 _PARTITION_BYTES = 600  # ... and a partition of which nothing is known
 _LAST = b"\xff" * (SCAN_BOUND_BYTES_MAX + 1)  # above every name
 
 _Key: TypeAlias = tuple[BucketId, Space, int, Rollup]
+
+
+class Sequel(NamedTuple):
+    """The page that follows what is known."""
+
+    key: _Key
+    start: bytes
+    end: bytes
+    limit: int
 
 
 class Known:
@@ -83,6 +94,43 @@ class Known:
                 held.add(starts[partition], after(page) or end or _LAST, page)
             self._bytes += held.bytes
             self._partitions[key] = held
+        self._make_room()
+
+    def sequel(
+        self,
+        bucket: BucketId,
+        space: Space,
+        partition: int,
+        start: bytes,
+        end: bytes,
+        limit: int,
+        rollup: Rollup = FLAT,
+    ) -> Sequel | None:
+        """What is worth to be read ahead of a list that takes `limit` names from `start`. It is never more than was
+        read before under the same digest, so a partition that changes wastes little. The next one is named only after
+        `add_sequel`: where a replica fails or differs, nothing more is read ahead until the partition has changed."""
+        key = bucket, space, partition, rollup
+        held = self._partitions.get(key)
+        if held is None or held.awaits:
+            return None
+        behind, ahead, until = held.around(start)
+        wanted = min(behind, AHEAD_PAGES * limit, SCAN_RECORDS_MAX)
+        if behind < WALK_PAGES * limit or ahead >= wanted + limit or until >= (end or _LAST):
+            return None
+        held.awaits = Sequel(key, until, end, wanted)
+        return held.awaits
+
+    def add_sequel(self, sequel: Sequel, page: Page) -> None:
+        """As one replica told it."""
+        held = self._partitions.get(sequel.key)
+        if held is not None and held.awaits is sequel and page.whole == held.whole:
+            self._bytes -= held.bytes
+            held.add(sequel.start, after(page) or sequel.end or _LAST, page)
+            self._bytes += held.bytes
+            held.awaits = None
+            self._make_room()
+
+    def _make_room(self) -> None:
         while self._bytes > self._bytes_max:
             self._bytes -= self._partitions.pop(next(iter(self._partitions))).bytes
 
@@ -96,6 +144,7 @@ class _Partition:
     def __init__(self, whole: bytes) -> None:
         self.whole = whole
         self.bytes = _PARTITION_BYTES
+        self.awaits: Sequel | None = None
         self._names: list[bytes] = []
         self._listings: list[bytes] = []
         self._starts: list[bytes] = []
@@ -114,6 +163,14 @@ class _Partition:
         rows = slice(first, min(last, enough))
         more = last > enough or until < end
         return Page(self.whole, self._names[rows], self._listings[rows], more, self.whole)
+
+    def around(self, name: bytes) -> tuple[int, int, bytes]:
+        """Of the range that it is in: how many names are below it, how many are not, and where it ends."""
+        at = bisect_right(self._starts, name) - 1
+        if at < 0 or self._untils[at] < name:
+            return 0, 0, name
+        first, here, last = (bisect_left(self._names, one) for one in (self._starts[at], name, self._untils[at]))
+        return here - first, last - here, self._untils[at]
 
     def add(self, start: bytes, until: bytes, page: Page) -> None:
         rows = slice(bisect_left(self._names, start), bisect_left(self._names, until))

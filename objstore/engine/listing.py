@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from operator import itemgetter
 from typing import TypeAlias
 
+from objstore.engine.ahead import read_ahead
 from objstore.engine.known import Known
 from objstore.engine.pages import HEDGE_S, Range, agreed_pages
 from objstore.engine.peers import Peers
@@ -115,6 +116,8 @@ class BucketScan:
         parts = [part for part in self._parts if part.is_low(what.limit_of(part.partition))]
         starts = {part.partition: part.start for part in parts}
         pages = await agreed_pages(self._peers, what, starts, deadline, self._known, self._still)
+        if self._known is not None:
+            read_ahead(self._peers, self._known, self._range, starts)
         others = []
         for part in parts:
             page = pages.get(part.partition)

@@ -183,6 +183,14 @@ CANARIES = (
         limit=1,
     ),
     Canary(
+        "read ahead of another state",
+        "objstore.engine.known",
+        (Edit(" and page.whole == held.whole:", ":"),),
+        "pytest tests/unit/engine/test_ahead.py",
+        "INV-4: what one replica has read ahead counts as known under a digest that it does not have",
+        limit=1,
+    ),
+    Canary(
         "pages are not vouched for",
         SCAN,
         (Edit("same = {node for node, page in pages.items() if vouches(page, pages[teller])}", "same = set(pages)"),),

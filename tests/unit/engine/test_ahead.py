@@ -1,0 +1,97 @@
+"""Who walks through a bucket finds the next pages read already, and never anything that is not so any more."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from objstore.engine import pages
+from objstore.engine.known import Known, Sequel
+from objstore.model.records import Space
+from objstore.wire.messages import RegPages
+from tests.sim.boards import SimBoards
+from tests.sim.cluster import SimCluster
+from tests.sim.loop import run
+from tests.unit.engine.test_known import BUCKET, NAMES, add, find, read
+from tests.unit.repair.rig import body
+
+
+def having_read(count: int) -> Known:
+    known = Known()
+    for _ in range(2):
+        add(known, b"", b"", read(b"", b"", count))
+    return known
+
+
+def sequel(known: Known, start: bytes, end: bytes = b"") -> Sequel | None:
+    return known.sequel(BUCKET, Space.OBJECT, 1, start, end, 3)
+
+
+def test_as_much_is_read_ahead_as_lies_behind_and_only_once() -> None:
+    known = having_read(10)
+    assert sequel(known, NAMES[5]) is None, "that is no walk yet"
+    assert sequel(known, NAMES[20]) is None, "nor is a jump"
+    assert sequel(known, NAMES[7], end=NAMES[9]) is None, "all is known up to its end"
+    wanted = sequel(known, NAMES[7])
+    assert wanted is not None and (wanted.start, wanted.limit) == (NAMES[9] + b"\x00", 7)
+    assert sequel(known, NAMES[8]) is None
+    known.add_sequel(wanted, read(wanted.start, b"", wanted.limit))
+    page = find(known, NAMES[7], limit=20)
+    assert page is not None and page.names == NAMES[7:17] and page.more
+    assert sequel(known, NAMES[7]) is None and sequel(known, NAMES[10]) is not None
+
+
+@pytest.mark.parametrize("whole", [b"", b"other"])
+def test_a_page_of_a_replica_that_holds_something_else_is_left(whole: bytes) -> None:
+    known = having_read(10)
+    wanted = sequel(known, NAMES[7])
+    assert wanted is not None
+    known.add_sequel(wanted, read(wanted.start, b"", wanted.limit, whole))
+    assert find(known, NAMES[12]) is None and find(known, NAMES[0]) is not None
+    assert sequel(known, NAMES[8]) is None
+
+
+@pytest.mark.parametrize("has_boards", [False, True])
+@pytest.mark.parametrize("delimiter", ["", "/"])
+def test_a_walk_waits_for_no_rows_and_shows_what_is_written_ahead_of_it(
+    has_boards: bool, delimiter: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("objstore.engine.listing.PAGE_MIN", 4)
+    waited_for: list[int] = []
+
+    def counted(*fields: object) -> RegPages:
+        request = RegPages(*fields)  # type: ignore[arg-type]
+        waited_for.extend([ask.partition for ask in request.asks if ask.tell])
+        return request
+
+    monkeypatch.setattr(pages, "RegPages", counted)
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, boards=SimBoards() if has_boards else None) as sim:
+            lister, writer = sim.engines[:2]
+            await writer.create_bucket("b")
+            keys = [f"{number:04d}" + "/x" * (number % 7 == 0) for number in range(800)]
+            for first in range(0, len(keys), 50):
+                await asyncio.gather(*[writer.put_object("b", key, body(b""), 0, {}) for key in keys[first:][:50]])
+            await asyncio.sleep(1)
+            shown: list[str] = []
+
+            async def walk(until: str) -> None:
+                while not shown or shown[-1] < until:
+                    page = await lister.list_objects("b", after=max(["", *shown]), delimiter=delimiter, limit=20)
+                    assert page.keys
+                    shown.extend(sorted(page.keys + page.prefixes))
+                    await asyncio.sleep(0.1)
+
+            await walk("0299")
+            waited_for.clear()
+            await walk("0599")
+            assert not waited_for
+            keys[631] = "0632+"
+            await writer.delete_object("b", "0631")
+            await writer.put_object("b", "0632+", body(b""), 0, {})
+            await walk("0799")
+            assert shown == sorted([key.removesuffix("x") if delimiter else key for key in keys])
+
+    run(main, 1)
