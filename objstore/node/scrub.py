@@ -1,10 +1,11 @@
 """The scrub: all that the node stores is read back by and by, so that rot is found while the other shards are there.
 
 Round after round over the sources (`objstore.node.scrub_sources`): index rows, journal records, fragments. Slowly, and
-behind everything else: at a bounded rate; and while the node has something to commit or answers clients or repair, at a
-fraction of it and of the time, unless the round is late. A round is over in less than `CYCLE_S`, whatever rate was set:
-the rate rises with what there is to read. Between two rounds is a rest, the longer the longer a round takes. How far it
-got is written down now and then (`objstore.node.scrub_place`), so that a node that restarts often goes on from there.
+behind everything else: at a bounded rate and for a bounded share of the time; and while the node has something to
+commit or answers clients or repair, at a fraction of both, unless the round is late. A round is over in less than
+`CYCLE_S`, whatever rate was set: the rate rises with what there is to read. Between two rounds is a rest, the longer
+the longer a round takes. How far it got is written down now and then (`objstore.node.scrub_place`), so that a node that
+restarts often goes on from there.
 
 Wall clocks tell only when the next round begins, when a pause ends, and what people are shown.
 """
@@ -35,6 +36,8 @@ RESTING_LOOK_S = 10.0  # ... and between two rounds
 NAP_S = 0.05  # it does not sleep for less
 BUSY_NAP_S = 0.25
 CALLED_S = 0.15  # for so long a call means clients: gateways that read the board call only now and then
+IDLE_TIMES_SPENT = 15  # as long as a step has taken it rests at least: at the rate alone small fragments take a core
+IDLE_S_MAX = 10.0  # ... unless the step met a machine that stood still
 BUSY_TIMES = 15  # as long as its share of the rate allows, beside others: it goes on at a sixteenth of the rate
 BUSY_TIMES_SPENT = 255  # ... and as long as a step has taken: rows that are not in memory cost a read for each page
 BUSY_TIMES_ASKED = 1  # in place of both, when somebody waits for the round
@@ -171,7 +174,8 @@ class Scrub:
         if step.found.total:
             await self._save()
         share_s = step.read / self._rate()
-        self._owed_s += share_s
+        is_urged = place.answers or self._control.rate or self._is_late()
+        self._owed_s += share_s if is_urged else max(share_s, min(spent_s * IDLE_TIMES_SPENT, IDLE_S_MAX))
         if place.answers:
             self._granted_s += share_s * BUSY_TIMES_ASKED
         else:

@@ -109,6 +109,22 @@ def test_it_keeps_to_its_rate() -> None:
     run(main, 2)
 
 
+@pytest.mark.parametrize("wish", [None, ScrubControl(rate=10**9), ScrubControl(start=1)])
+def test_where_steps_are_slow_for_their_bytes_it_leaves_most_of_the_time(wish: ScrubControl | None) -> None:
+    """As with small fragments. Unless an operator wants a rate, or a round."""
+
+    async def main() -> None:
+        shelf = Shelf(2000)
+        shelf.step_s = 0.01
+        async with Bench([shelf], rate=10**9) as scrub:
+            if wish is not None:
+                scrub.steer(wish)
+            await asyncio.sleep(16.0)
+            assert len(shelf.seen) == pytest.approx(1600 if wish else 100, rel=0.1)
+
+    run(main, 2)
+
+
 def test_a_round_takes_less_than_a_cycle_whatever_rate_was_set() -> None:
     async def main() -> None:
         shelf = Shelf(1000)
