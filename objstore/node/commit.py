@@ -62,16 +62,17 @@ Settled = Callable[[ObjstoreError | None], None]
 
 
 class IndexLost(Fatal):
-    """The index is damaged, so this acceptor may have forgotten a promise: it must never speak again. `why`: what was
-    found."""
+    """The index is damaged, or a record that it needs, so this acceptor may have forgotten a promise: it must never
+    speak again. `why`: what was found."""
 
     why: str
 
     @classmethod
     def by(cls, damage: DamagedKV) -> IndexLost:
         lost = cls(
-            f"The index of this node is damaged: {damage.strerror}. The node stops; started again it sets the index "
-            "aside, indexes its volumes anew and takes its old place under a new id. Check the disk and the memory."
+            f"The index or the record journal of this node is damaged: {damage.strerror}. The node stops; started "
+            "again it sets both aside, indexes its volumes anew and takes its old place under a new id. Check the disk "
+            "and the memory."
         )
         lost.why = str(damage.strerror)
         return lost

@@ -321,7 +321,7 @@ class Journal:
                 self._open.pop(number, None)
                 why = str(error)
         self.lament(f"a record in {self._path(number)} cannot be read")
-        raise DamagedKV(f"it points to lost bytes of a small object, at {offset} of {self._path(number)} ({why})")
+        raise DamagedKV(f"the bytes of a small object are lost, at {offset} of {self._path(number)} ({why})")
 
     def _keep_open(self, number: int) -> tuple[File, bytes]:
         file = self._disk.open(self._path(number))

@@ -99,7 +99,7 @@ def test_every_byte_of_every_row_of_a_node_may_rot() -> None:
             assert bool(rig.fatal) == damage.is_marked(rig.disk, INDEX)
             if rig.fatal:
                 assert isinstance(rig.fatal[0], IndexLost)
-                with pytest.raises(Unavailable, match="index of this node is damaged"):
+                with pytest.raises(Unavailable, match="journal of this node is damaged"):
                     await node.handle(Ping(), b"")
                 rig.disk.unlink(f"{INDEX}.damaged")
                 ends += 1
@@ -196,7 +196,7 @@ def test_damage_found_while_opening_is_marked() -> None:
         rig = Rig()
         await (await fill(rig)).close()
         rig.sim_kv.flip(REG, stored_key(place_of(3, A)), 20)
-        with pytest.raises(Fatal, match="index of this node is damaged"):
+        with pytest.raises(Fatal, match="journal of this node is damaged"):
             await open_node(
                 rig.disk, rig.kv, rig.clock, rig.random, cluster_id="c" * 32, name="n", zone="z",
                 capacity_bytes=1 << 40, reserve_bytes=0, partition_bits=4,
