@@ -149,7 +149,8 @@ class RegisterStore:
     def tell_changes(self, request: RegChanges, payload: Buffer) -> _Answer:
         """A register counts as changed from the moment a change is queued, before a read can show it. What is read
         until that is durable has no mark, so nobody keeps it (INV-26)."""
-        return RegChanged(self.changed.since(request.mark)), b""
+        since = self.changed.hints_since if request.hints else self.changed.since
+        return RegChanged(since(request.mark)), b""
 
     def prepare(self, request: RegPrepare, payload: Buffer) -> _Answer | Later:
         if request.tag < self._fence(request.partition):
@@ -269,7 +270,7 @@ class RegisterStore:
     def look(self, request: RegLook, payload: Buffer) -> _Answer:
         for partition in request.partitions:
             self._fence(partition)
-        changed = islice(reversed(self._places), len(self.changed.since(request.since) or ()))
+        changed = islice(reversed(self._places), len(self.changed.hints_since(request.since) or ()))
         return look_at(request, self.totals, partial(self._durable, with_data=False), changed), b""
 
     def places_since(self, mark: int) -> list[bytes] | None:

@@ -11,6 +11,7 @@ inventory   all of it kept, joined and judged; holdings: by node; redundancy: th
 tally       flaws and verdicts, counted; what is left to do                                          pure
 planner     what to rebuild, move or trim, most endangered first                                     pure
 dispatcher  which segments when, retries, moves last (the work itself: objstore/engine/rebuilding.py)
+parking     ... and those that cannot be helped now                                                  pure
 pace        operations in flight and bytes per second; throttle: by the delay of calls, and clients  pure
 orders      what operators asked for
 report      its state in a word, episodes, receipts; progress: the time left                         pure

@@ -11,10 +11,11 @@ from objstore.model.ids import NodeId
 from objstore.model.survey import FAILED_SHOWN, FailedItem, Kind, NodeHoldings, ObjectCounts, Survey
 from objstore.ports import Clock
 from objstore.repair.damage import item_name
-from objstore.repair.dispatcher import FAILED_AFTER, Dispatcher, Hopeless, Parked
+from objstore.repair.dispatcher import FAILED_AFTER, Dispatcher, Hopeless
 from objstore.repair.inventory import Inventory
 from objstore.repair.orders import Orders
 from objstore.repair.pace import Pace
+from objstore.repair.parking import Parked
 from objstore.repair.redundancy import can_lose, totals
 from objstore.repair.report import Ledger, Situation
 from objstore.repair.tally import Harm

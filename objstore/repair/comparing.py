@@ -7,7 +7,7 @@ them is done by sets, or gives the event loop a turn now and then.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Hashable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TypeAlias, TypeVar
 
@@ -22,6 +22,7 @@ from objstore.repair.record import Record
 from objstore.wire.messages import RegPull, RegPulled
 
 AT_ONCE = 2000  # registers, between two turns: a few ms
+LARGE = 4096  # registers of a partition: few of such are read whole at a time, for memory and for clients
 
 Ballots: TypeAlias = Mapping[NodeId, Mapping[bytes, bytes]]
 """Of each owner, by key: what it has accepted."""
@@ -58,14 +59,18 @@ def newest(ballots: Ballots) -> dict[bytes, tuple[bytes, NodeId]]:
     return found
 
 
+async def differing(tables: Sequence[Mapping[bytes, Hashable]]) -> set[bytes]:
+    """Keys that not all have, or not with the same value."""
+    found: set[bytes] = set()
+    for other in tables[1:]:
+        found.update([key for key, _ in tables[0].items() ^ other.items()])
+        await asyncio.sleep(0)
+    return found
+
+
 async def disputed(ballots: Ballots) -> Ballots:
     """Without the registers that all hold alike."""
-    first, *others = ballots.values()
-    differing: set[bytes] = set()
-    for other in others:
-        differing.update([key for key, _ in first.items() ^ other.items()])
-        await asyncio.sleep(0)
-    keys = sorted(differing)
+    keys = sorted(await differing(list(ballots.values())))
     return {node: {key: held[key] for key in keys if key in held} for node, held in ballots.items()}
 
 
@@ -76,10 +81,10 @@ def gone(known: Mapping[bytes, Record], ballots: Ballots) -> list[bytes]:
 
 
 async def unread(
-    known: Mapping[bytes, Record], ballots: Ballots, differing: Ballots, *, is_everybody: bool
+    known: Mapping[bytes, Record], ballots: Ballots, unlike: Ballots, *, is_everybody: bool
 ) -> dict[NodeId, list[bytes]]:
     """Registers whose newest ballot is not the one that is known, by who has it. A lower one only if all owners answer:
-    then the higher was never chosen, and is gone with whoever had it. `differing`: those that are `disputed`."""
+    then the higher was never chosen, and is gone with whoever had it. `unlike`: those that are `disputed`."""
     wanted: dict[NodeId, list[bytes]] = {}
 
     def want(key: bytes, ballot: bytes, source: NodeId) -> None:
@@ -87,8 +92,8 @@ async def unread(
         if record is None or record.ballot < ballot or (is_everybody and record.ballot > ballot):
             wanted.setdefault(source, []).append(key)
 
-    first, others = next(iter(ballots)), newest(differing)
-    async for some in _in_turns(ballots[first].items()):
+    first, others = next(iter(ballots)), newest(unlike)
+    async for some in in_turns(ballots[first].items()):
         for key, ballot in some:
             if key not in others:
                 want(key, ballot, first)
@@ -100,13 +105,13 @@ async def unread(
 async def digest_of(known: Mapping[bytes, Record]) -> Digest:
     """Of a partition that holds these. They must not change meanwhile."""
     digest = 0
-    async for some in _in_turns(known.items()):
+    async for some in in_turns(known.items()):
         for key, record in some:
             digest ^= hash_of(key, record.ballot)
     return len(known), digest
 
 
-async def _in_turns(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
+async def in_turns(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
     rest = iter(items)
     while some := list(islice(rest, AT_ONCE)):
         yield some

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Mapping, Sequence
+from itertools import islice
 
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space, split_upload_name
 from objstore.model.survey import Damage, DamageKind, DamagePage, HurtShard, Why
-from objstore.repair.dispatcher import Dispatcher, Parked
+from objstore.repair.dispatcher import Dispatcher
 from objstore.repair.inventory import Inventory, segments_of
+from objstore.repair.parking import Parked
 from objstore.repair.tally import Harm
 
 LISTED_MAX = 500
@@ -47,22 +49,14 @@ def item_name(inventory: Inventory, segment: bytes) -> str:
 
 async def pages(inventory: Inventory, dispatcher: Dispatcher, as_of_ms: int, now: float) -> list[DamagePage]:
     """At least one; together the LISTED_MAX worst."""
-    harmed = inventory.tally.harmed()
-    worst: list[tuple[int, bytes]] = []
-    for first in range(0, len(harmed), AT_ONCE):
-        some = ((_rank(inventory, key), key) for key in harmed[first : first + AT_ONCE])
-        worst = heapq.nsmallest(LISTED_MAX, [*worst, *some])
+    harmed, worst = inventory.tally.harmed(), list[tuple[int, bytes]]()
+    ranked = zip(harmed.values(), harmed, strict=True)
+    while some := list(islice(ranked, AT_ONCE)):
+        worst = heapq.nsmallest(LISTED_MAX, worst + some)
         await asyncio.sleep(0)
     items = [_describe(inventory, dispatcher, key, place, now) for place, (_, key) in enumerate(worst, 1)]
     groups = [items[first : first + PER_PAGE] for first in range(0, max(1, len(items)), PER_PAGE)]
     return [DamagePage(as_of_ms, len(harmed), group) for group in groups]
-
-
-def _rank(inventory: Inventory, key: bytes) -> int:
-    verdict = inventory.tally.verdict(key)
-    if verdict is None:
-        return inventory.code.shards
-    return verdict[0] + (verdict[1] is Harm.MISPLACED)
 
 
 def _describe(inventory: Inventory, dispatcher: Dispatcher, key: bytes, place: int, now: float) -> Damage:

@@ -15,8 +15,8 @@ import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from enum import Enum
 from functools import partial
+from itertools import islice
 from typing import NamedTuple, Protocol
 
 from objstore.engine.calls import in_parallel
@@ -28,6 +28,7 @@ from objstore.ports import Clock, Random
 from objstore.pulse import pause_until
 from objstore.repair.inventory import Inventory
 from objstore.repair.pace import Pace, Work
+from objstore.repair.parking import Parked
 from objstore.repair.planner import SegmentPlan, plan_segment
 from objstore.repair.settings import RepairSettings
 from objstore.repair.tally import Harm, Left
@@ -45,13 +46,6 @@ PLANNED_AT_ONCE = 50  # between two turns of the event loop
 TRIMS_PER_ROUND = 1024
 TRIMS_S = 5.0  # after so long a round begins no more: the survey waits for it, and their node may hang
 HOLDS_UP_MOVES = 3  # attempts: who failed more often no longer keeps a rebalance waiting
-
-
-class Parked(Enum):
-    WAITING = "for a node that may come back"
-    BLOCKED = "no node for a shard"
-    NO_ROOM = "no room on a node"
-    HOPELESS = "too few readable shards"
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,8 +117,7 @@ class Dispatcher:
         self._ask_silence = silence
         self._silence = Silence()  # as of the last turn of the event loop: the inventory's nodes may change in any
         self._seen: tuple[int, Silence] | None = None
-        self._parked: dict[bytes, Parked] = {}
-        self._waiting = 0  # of those parked
+        self._parking = inventory.parking
         self._first: dict[bytes, None] = {}  # segments that an operator asked for
         self._rescuers: dict[bytes, frozenset[NodeId]] = {}  # by hopeless segment
         self._running: dict[bytes, _Running] = {}
@@ -152,14 +145,7 @@ class Dispatcher:
 
     def parked(self) -> tuple[Counter[Parked], Left]:
         """How many of each, and what would be to be done about them."""
-        counted: Counter[Parked] = Counter()
-        left = Left()
-        for segment, why in self._parked.items():
-            flaw = self._inventory.flaws.get(segment)
-            if flaw is not None:
-                counted[why] += 1
-                left = Left(left.segments + 1, left.to_write + flaw.to_write, left.traffic + flaw.traffic)
-        return counted, left
+        return +self._parking.counts, self._parking.left
 
     @property
     def full(self) -> frozenset[NodeId]:
@@ -167,7 +153,7 @@ class Dispatcher:
         return self._silence.full
 
     def why_parked(self, segment: bytes) -> Parked | None:
-        return self._parked.get(segment)
+        return self._parking.why(segment)
 
     def rescuers_of(self, segment: bytes) -> frozenset[NodeId]:
         return self._rescuers.get(segment, frozenset())
@@ -213,8 +199,8 @@ class Dispatcher:
         seen = (self._inventory.generation, self._silence)
         if seen != self._seen:
             self._seen = seen
-            parked, self._parked, self._rescuers, self._waiting = self._parked, {}, {}, 0
-            for done, segment in enumerate(parked):
+            self._rescuers = {}
+            for done, segment in enumerate(self._parking.release()):
                 self._push(segment)
                 if done % 1000 == 999:
                     await asyncio.sleep(0)
@@ -236,7 +222,7 @@ class Dispatcher:
 
     def _may_move(self) -> bool:
         """Whether a rebalance may go on: nothing on the agenda comes before it, this is asked when it is next."""
-        if self.rebalance_paused or self._waiting:
+        if self.rebalance_paused or self._parking.counts[Parked.WAITING]:
             return False
         if (self._running and not self.only_moves) or self._load >= max(1, self._settings.jobs // 2):
             return False
@@ -310,21 +296,15 @@ class Dispatcher:
         if plan.move:
             return job
         if plan.hopeless:
-            self._parked[segment] = Parked.HOPELESS
             self._rescuers[segment] = self._inventory.rescuers(segment)
-        elif plan.waiting:
-            self._parked[segment] = Parked.WAITING
-            self._waiting += 1
-        elif plan.no_room:
-            self._parked[segment] = Parked.NO_ROOM
-        elif plan.blocked:
-            self._parked[segment] = Parked.BLOCKED
-        if segment in self._parked and not plan.trim:
-            self.failures.pop(segment, None)
+        if (why := _why_not(plan)) is not None:
+            self._parking.park(segment, why, self._inventory.flaws[segment])
+            if not plan.trim:
+                self.failures.pop(segment, None)
         return None
 
     def _unpark(self, segment: bytes) -> None:
-        self._waiting -= self._parked.pop(segment, None) is Parked.WAITING
+        self._parking.unpark(segment)
         self._rescuers.pop(segment, None)
 
     def _begin(self, segment: bytes, job: Job) -> _Running:
@@ -374,7 +354,7 @@ class Dispatcher:
         """Call between two looks. Deletes copies that are also at home, after home has read its own back."""
         if self.paused:
             return 0
-        segments = [segment for segment in self._trims if segment not in self._running][:TRIMS_PER_ROUND]
+        segments = list(islice((segment for segment in self._trims if segment not in self._running), TRIMS_PER_ROUND))
         trimmed, until = 0, self._clock.monotonic() + TRIMS_S
 
         async def one(segment: bytes) -> None:
@@ -402,6 +382,17 @@ class Dispatcher:
 
         await in_parallel(self._settings.jobs, segments, one)
         return trimmed
+
+
+def _why_not(plan: SegmentPlan) -> Parked | None:
+    """Of one that has nothing to rebuild or to move."""
+    if plan.hopeless:
+        return Parked.HOPELESS
+    if plan.waiting:
+        return Parked.WAITING
+    if plan.no_room:
+        return Parked.NO_ROOM
+    return Parked.BLOCKED if plan.blocked else None
 
 
 def _targets(job: Job) -> list[NodeId]:

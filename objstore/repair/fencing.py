@@ -1,4 +1,5 @@
-"""Fencing the old owners of metadata in a transition, and finding the partitions in which they have nothing to hand on.
+"""Fencing the old owners of metadata in a transition, and finding the partitions in which they have nothing to hand on,
+or very much.
 
 A bucket lies in 16 partitions, so with few buckets most are blank. To sync one would take a message to each owner, and
 change nothing.
@@ -10,10 +11,12 @@ import logging
 from collections.abc import Collection, Mapping, Sequence
 
 from objstore.engine.calls import Calls, ask, in_parallel
+from objstore.model import limits
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.register.quorum import has_majority
-from objstore.wire.messages import Ok, RegBlank, RegBlanks, RegFence
+from objstore.repair import comparing
+from objstore.wire.messages import Ok, RegBlank, RegBlanks, RegDigested, RegDigests, RegFence
 
 log = logging.getLogger(__name__)
 
@@ -44,6 +47,26 @@ async def fence(calls: Calls, owners: Mapping[int, Sequence[NodeId]], tag: int) 
 
     await in_parallel(WIDTH, [node for node in sorted(wanted) if calls.is_up(node)], one)
     return done
+
+
+async def large_ones(calls: Calls, owners: Mapping[int, Sequence[NodeId]]) -> set[int]:
+    """By what one of these owners counts. Where he does not answer they all may be."""
+    wanted: dict[NodeId, list[int]] = {}
+    for partition, nodes in owners.items():
+        wanted.setdefault(nodes[0], []).append(partition)
+    found = set(owners)
+
+    async def one(node: NodeId) -> None:
+        try:
+            told, _ = await ask(calls, node, RegDigests(wanted[node]), RegDigested, timeout_s=limits.RPC_TIMEOUT_S)
+        except ObjstoreError as error:
+            log.info("transition: node %s does not count its registers: %s", node, error)
+        else:
+            counts = zip(wanted[node], told.counts, strict=True)
+            found.difference_update([partition for partition, count in counts if count <= comparing.LARGE])
+
+    await in_parallel(WIDTH, wanted, one)
+    return found
 
 
 def is_blank(partition: int, owners: Sequence[NodeId], fenced: Fenced) -> bool:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain, islice
 from typing import NamedTuple
@@ -55,10 +55,27 @@ class Part(NamedTuple):
     later: Sequence[bytes] = ()  # keys among them that it was not asked for
 
 
+@contextmanager
+def listening(nodes: Collection[NodeId], *listeners: Callable[[NodeId], Awaitable[None]]) -> Iterator[None]:
+    """Around a look, which may take longer than nodes remember. Each for itself: one may hang."""
+
+    async def again_and_again(listen: Callable[[NodeId], Awaitable[None]], node: NodeId) -> None:
+        while True:
+            await asyncio.sleep(LISTEN_S)
+            await listen(node)
+
+    tasks = [asyncio.create_task(again_and_again(listen, node)) for listen in listeners for node in nodes]
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
 class FollowedRegisters:
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
-        self._heard: dict[bytes, None] = {}  # each by several owners; not among the changed yet
+        self._heard: dict[NodeId, list[bytes]] = {}  # not among the changed yet
         self._heard_to: dict[NodeId, int] = {}
         self._marks: dict[NodeId, int] = {}  # up to which all is among the changed
         self._changed: dict[int, dict[bytes, bool]] = {}  # by partition: keys, and whether they were read in vain
@@ -75,30 +92,24 @@ class FollowedRegisters:
 
         await in_parallel(WIDTH, stats, one)
         heard, self._heard, self._marks = self._heard, {}, dict(self._heard_to)
-        for count, key in enumerate(heard, 1):
-            partition = topology.partition_of_register(RegisterKey.unpack(key))
-            self._changed.setdefault(partition, {})[key] = False
-            if not count % SORTED_AT_ONCE:
-                await asyncio.sleep(0)
+        taken: set[bytes] = set()  # each is told by several
+        for node, keys in heard.items():
+            for count, key in enumerate([key for key in keys if key not in taken], 1):
+                partition = topology.partition_of_register(RegisterKey.unpack(key))
+                if node in topology.meta_view(partition).sets[0]:  # else it is being given all that is known already
+                    self._changed.setdefault(partition, {})[key] = False
+                    taken.add(key)
+                if not count % SORTED_AT_ONCE:
+                    await asyncio.sleep(0)
 
-    @contextmanager
-    def listening(self, nodes: Collection[NodeId]) -> Iterator[None]:
-        """Around a look, which may take longer than nodes remember. The next `hear` has what is told meanwhile."""
-
-        async def listen() -> None:
-            while True:
-                await asyncio.sleep(LISTEN_S)
-                await in_parallel(WIDTH, [node for node in nodes if node in self._heard_to], self._ask)
-
-        listener = asyncio.create_task(listen())
-        try:
-            yield
-        finally:
-            listener.cancel()
+    async def listen(self, node: NodeId) -> None:
+        """The next `hear` has what it tells."""
+        if node in self._heard_to:
+            await self._ask(node)
 
     async def _ask(self, node: NodeId) -> bool:
         """False: it does not know any more."""
-        request = RegChanges(mark := self._heard_to[node], backfill=True)
+        request = RegChanges(mark := self._heard_to[node], backfill=True, hints=True)
         try:
             reply, _ = await ask(self._calls, node, request, RegChanged, timeout_s=limits.RPC_TIMEOUT_S)
         except ObjstoreError as error:
@@ -106,7 +117,7 @@ class FollowedRegisters:
             return True
         if reply.keys is not None and self._heard_to[node] == mark:  # else a later answer has had them
             self._heard_to[node] = mark + len(reply.keys)
-            self._heard.update(dict.fromkeys(reply.keys))
+            self._heard.setdefault(node, []).extend(reply.keys)
         return reply.keys is not None
 
     def behind(self) -> list[int]:

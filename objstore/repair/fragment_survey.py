@@ -1,4 +1,8 @@
-"""Which fragments nodes hold: their lists of partitions, and from then on what they tell of changes."""
+"""Which fragments nodes hold: their lists of partitions, and from then on what they tell of changes.
+
+To read all lists takes longer than a node that is written to remembers its changes. If that were a reason to read them
+again, it would never end: so nodes are heard while a look goes on, and a list with all changes since before it is all.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from itertools import chain, islice, repeat
+from typing import NamedTuple
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
@@ -14,14 +19,22 @@ from objstore.model.ids import NodeId
 from objstore.ports import Clock
 from objstore.repair.holdings import Holdings
 from objstore.repair.last_read import LastRead
+from objstore.wire.fragments import FRAGMENT_CHANGE
 from objstore.wire.messages import FragChanged, FragChanges, FragList, FragListed, NodeStatsReply
 
 log = logging.getLogger(__name__)
 
 WIDTH = 16  # calls in flight
 LIST_LIMIT = 8192
+TAKEN_AT_ONCE = 1000  # changes, between two turns of the event loop
 
 _Signature = tuple[int, int]  # of a partition on a node: the start of its process, and changes since
+
+
+class _Heard(NamedTuple):
+    mark: int = 0  # up to where
+    follows: bool = False  # it is all since lists were read
+    changes: bytes = b""  # that are not taken over yet, as `FragChanged` has them
 
 
 class FragmentSurvey:
@@ -32,7 +45,8 @@ class FragmentSurvey:
         self._looks: dict[NodeId, list[LastRead]] = {}  # by partition
         # Nodes of which all is known as of these counters. Their looks are not kept up, as long as they tell changes.
         self._level: dict[NodeId, NodeStatsReply] = {}
-        self._marks: dict[NodeId, tuple[int, bool]] = {}  # up to where, and whether all since lists were read
+        self._heard: dict[NodeId, _Heard] = {}
+        self._listed: dict[NodeId, set[int]] = {}  # partitions that were read since a node began to tell changes
 
     def hurry(self) -> None:
         """Partitions that change all the time are due, too."""
@@ -69,6 +83,7 @@ class FragmentSurvey:
                 missing += 1
                 return
             self._holdings.set_list(*what, fragments)
+            self._listed.get(what[0], set()).add(what[1])
             look = self._looks[what[0]][what[1]]
             look.signature, look.at = look.seen, now
 
@@ -94,9 +109,9 @@ class FragmentSurvey:
         if (level := self._level.pop(node, None)) is not None:
             for look, signature in zip(looks, _signatures(level, len(looks)), strict=True):
                 look.signature = look.seen = signature
-        due = []
+        due, listed = [], self._listed.get(node, ())
         for partition, (look, signature) in enumerate(zip(looks, signatures, strict=True)):
-            if is_told and look.signature is not None:
+            if look.signature is not None and (is_told or (is_told is False and partition in listed)):
                 look.signature = look.seen = signature
             elif is_told is False and look.signature != signature:
                 look.signature = None  # read now, whatever else: later changes are told
@@ -108,26 +123,54 @@ class FragmentSurvey:
         """Take over what came and went on nodes since the last time.
 
         True: that is all. False: it is all since the last look began, from where on changes are told; the counters of
-        this look are later, so what was read under other counters has to be read once more. A node that is not named
-        did not tell: its lists do."""
+        this look are later, so what was read before that, under other counters, has to be read once more. A node that
+        is not named did not tell: its lists do."""
         told: dict[NodeId, bool] = {}
 
         async def one(node: NodeId) -> None:
-            mark, follows = self._marks.get(node, (0, False))
             self._holdings.ask(node)
-            try:
-                reply, _ = await ask(self._calls, node, FragChanges(mark), FragChanged, timeout_s=limits.RPC_TIMEOUT_S)
-            except ObjstoreError as error:
-                log.debug("survey: changes of fragments on node %s: %s", node, error)
+            before = self._heard.get(node, _Heard())
+            if (reply := await self._ask(node, before.mark)) is None:
                 return
             if reply.changes is None:
-                self._marks[node] = reply.mark, False
-            elif self._holdings.change(node, reply.changes):  # else they come again
-                self._marks[node] = reply.mark, True
-                told[node] = follows
+                self._heard[node], self._listed[node] = _Heard(reply.mark), set()
+                return
+            changes = before.changes + reply.changes
+            self._heard[node] = _Heard(reply.mark, before.follows, changes)
+            if await self._take(node, changes):  # else they come again
+                now = self._heard[node]  # it was listened to meanwhile
+                self._heard[node] = _Heard(now.mark, True, now.changes[len(changes) :])
+                told[node] = before.follows
 
         await in_parallel(WIDTH, nodes, one)
         return told
+
+    async def listen(self, node: NodeId) -> None:
+        """Remember in its place. Nothing is taken over now: a list that is on its way may be older."""
+        if (before := self._heard.get(node)) is None:
+            return
+        reply = await self._ask(node, before.mark)
+        if reply is not None and reply.changes is not None and self._heard[node] is before:
+            self._heard[node] = _Heard(reply.mark, before.follows, before.changes + reply.changes)
+
+    async def _ask(self, node: NodeId, mark: int) -> FragChanged | None:
+        try:
+            reply, _ = await ask(self._calls, node, FragChanges(mark), FragChanged, timeout_s=limits.RPC_TIMEOUT_S)
+        except ObjstoreError as error:
+            log.debug("survey: changes of fragments on node %s: %s", node, error)
+            return None
+        return reply
+
+    async def _take(self, node: NodeId, changes: bytes) -> bool:
+        """As `Holdings.change`. Of each fragment the last change alone: repair goes on between two turns, and must not
+        see what is over."""
+        last = list({change[1]: change for change in FRAGMENT_CHANGE.iter_unpack(changes)}.values())
+        for at in range(0, len(last), TAKEN_AT_ONCE):
+            if at:
+                await asyncio.sleep(0)
+            if not self._holdings.change(node, last[at : at + TAKEN_AT_ONCE]):
+                return False
+        return True
 
     async def _list(self, node: NodeId, partition: int) -> bytes:
         """Not older than what repair has noted."""

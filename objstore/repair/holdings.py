@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from objstore.model.ids import NodeId
-from objstore.wire.fragments import FRAGMENT_CHANGE
 
 FRAGMENT_BYTES = 21
 
@@ -48,10 +47,10 @@ class Holdings:
         """It is now asked what came and went."""
         self._noted.get(node, {}).clear()
 
-    def change(self, node: NodeId, changes: bytes) -> bool:
-        """Its answer, as `FragChanged` has it. False: none of it is taken, as some of it contradicts what repair has
-        noted meanwhile, and nobody knows which is older."""
-        told, noted = list(FRAGMENT_CHANGE.iter_unpack(changes)), self._noted.get(node, {})
+    def change(self, node: NodeId, told: Sequence[tuple[int, bytes, bool]]) -> bool:
+        """Of its answer: partition, fragment, whether that is there. False: none of it is taken, as some of it
+        contradicts what repair has noted meanwhile, and nobody knows which is older."""
+        noted = self._noted.get(node, {})
         if noted and any(noted.get(fragment, is_here) != is_here for _, fragment, is_here in told):
             return False
         for partition, fragment, is_here in told:

@@ -26,13 +26,15 @@ from objstore.model.records import Space
 from objstore.placement.topology import Topology
 from objstore.register.forgetting import Tombstone
 from objstore.repair.holdings import Holdings
+from objstore.repair.parking import Parking
 from objstore.repair.planner import Agenda, SegmentView
 from objstore.repair.record import Record
-from objstore.repair.redundancy import Copy, replica_level, segment_level
+from objstore.repair.redundancy import Copy, Shortfall, replica_level, shortfall_of
 from objstore.repair.tally import Flaw, Harm, Tally
 from objstore.repair.usage import UsageTally
 
 SEGMENT_BYTES = 20
+SHORTFALLS_MAX = 1 << 16
 _NODES = 1 << 16  # a copy is kept as shard * _NODES + node number
 
 
@@ -46,6 +48,7 @@ class Inventory:
     def __init__(self, code: ErasureCode) -> None:
         self.code = code
         self.agenda = Agenda()
+        self.parking = Parking()
         self.garbage: dict[bytes, Record] = {}  # registers that name something to be collected
         self.ended_uploads: dict[bytes, Record] = {}
         self.ended_buckets: dict[BucketId, bytes] = {}  # and the register that says so
@@ -73,10 +76,13 @@ class Inventory:
         self.bucket_names: dict[BucketId, str] = {}
         self.node_names: dict[NodeId, str] = {}  # also of those that were members before
         self._homes: dict[int, _Home] = {}
+        # By partition, copies, k and m: the segments of a partition lack the same when a node dies.
+        self._shortfalls: dict[tuple[int, tuple[int, ...], int, int], Shortfall | None] = {}
         self._sweep: Iterator[BlobRef] | None = None  # blobs whose segments are still to be marked
         self._marked_segments: dict[bytes, None] = {}
         self._marked_keys: dict[bytes, None] = {}
         self._unlisted: dict[BlobId, None] | None = None  # while a look reads: blobs that it has met
+        self._met: list[BlobId] = []  # ... and afterwards, until they are marked: a first look meets all
 
     # --- what is told ---
 
@@ -89,6 +95,7 @@ class Inventory:
         self.node_names.update((node.id, node.name) for node in topology.map.nodes)
         self._live = alive
         self._homes.clear()
+        self._shortfalls.clear()
         self.generation += 1
         self._sweep = iter(list(self._blobs.values()))
 
@@ -98,11 +105,8 @@ class Inventory:
 
     def end_look(self) -> None:
         """The listings are read, as far as nodes answered."""
-        met, self._unlisted = self._unlisted or {}, None
-        for blob in met:
-            if blob in self._blobs:
-                self._marked_segments.update(dict.fromkeys(segments_of(self._blobs[blob])))
-                self._marked_keys.update(dict.fromkeys(self._users[blob]))
+        self._met += self._unlisted or ()
+        self._unlisted = None
 
     def set_record(self, partition: int, key: bytes, record: Record | None) -> None:
         """The newest state of a register; None: it is gone from this partition."""
@@ -226,7 +230,7 @@ class Inventory:
 
     @property
     def is_judged(self) -> bool:
-        return self._sweep is None and not self._marked_segments and not self._marked_keys
+        return self._sweep is None and not self._met and not self._marked_segments and not self._marked_keys
 
     def judge(self, steps: int) -> None:
         """Work off up to `steps` marks: segments first, then the objects they belong to."""
@@ -243,6 +247,10 @@ class Inventory:
 
     def _mark_more(self) -> bool:
         """False when no segment is left to judge."""
+        while self._met and not self._marked_segments:
+            if (blob := self._met.pop()) in self._blobs:
+                self._marked_segments.update(dict.fromkeys(segments_of(self._blobs[blob])))
+                self._marked_keys.update(dict.fromkeys(self._users[blob]))
         while self._sweep is not None and not self._marked_segments:
             ref = next(self._sweep, None)
             if ref is None:
@@ -267,6 +275,7 @@ class Inventory:
         else:
             self.agenda.discard(segment)
         if old != flaw:
+            self.parking.judged(segment, flaw)
             for key in self._users.get(BlobId(segment[:16]), ()):
                 self._marked_keys[key] = None
 
@@ -280,26 +289,20 @@ class Inventory:
         if home.live and have == home.perfect:
             self._copies[segment] = home.perfect  # one tuple for all that are complete
             return None
-        copies = self._live_copies(segment)
-        level = segment_level(copies, ref.k, ref.m, self.code)
-        held = {(copy.shard, copy.node) for copy in copies}
-        readable = {copy.shard for copy in copies}
-        absent = []
-        misplaced = 0
-        for shard, owner in enumerate(home.owners[: ref.k + ref.m]):
-            number = self._number(owner)
-            if (shard, number) not in held:
-                absent.append(number)
-                misplaced += shard in readable and owner in self._live
-        if level == self.code.shards and not absent and len(copies) == len(readable):
+        case = partition, have, ref.k, ref.m
+        if case not in self._shortfalls:
+            if len(self._shortfalls) >= SHORTFALLS_MAX:
+                self._shortfalls.clear()
+            homes = [self._number(owner) for owner in home.owners[: ref.k + ref.m]]
+            live = [self._number(owner) for owner in home.owners if owner in self._live]
+            self._shortfalls[case] = shortfall_of(self._live_copies(segment), homes, live, ref.k, ref.m, self.code)
+        if (short := self._shortfalls[case]) is None:
             return None
-        lost = ref.k + ref.m - len(readable)
-        harm = Harm.NONE
-        if lost or misplaced:
-            harm = Harm.DAMAGED if lost or level < self.code.shards else Harm.MISPLACED
+        level, readable, harm, absent, misplaced = short
+        lost = ref.k + ref.m - readable
         length = -(-ref.segment_length(int.from_bytes(segment[16:], "big")) // ref.k)
         traffic = ((ref.k + lost if lost else 0) + 2 * misplaced) * length
-        return Flaw(level, len(readable), harm, tuple(absent), (lost + misplaced) * length, traffic)
+        return Flaw(level, readable, harm, absent, (lost + misplaced) * length, traffic)
 
     def _judge_key(self, key: bytes) -> None:
         record, partition = self.record(key), self._partition_of_key.get(key)

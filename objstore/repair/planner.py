@@ -149,14 +149,13 @@ class Agenda:
         if self._wanted.get(segment) != rank:
             self._wanted[segment] = rank
             heapq.heappush(self._heap, bytes((rank,)) + segment)
-            if len(self._heap) > 2 * len(self._wanted) + 1024:
-                self._heap = [bytes((rank,)) + known for known, rank in self._wanted.items()]
-                heapq.heapify(self._heap)
+            self._tidy(len(self._wanted))
 
     def discard(self, segment: bytes) -> None:
         self._wanted.pop(segment, None)
 
     def pop(self) -> bytes | None:
+        self._tidy(len(self._wanted) // 4)  # they may all be in front, and to pop one takes several times as long
         while self._heap:
             entry = heapq.heappop(self._heap)
             segment = entry[1:]
@@ -164,6 +163,11 @@ class Agenda:
                 del self._wanted[segment]
                 return segment
         return None
+
+    def _tidy(self, outdated_max: int) -> None:
+        if len(self._heap) > len(self._wanted) + outdated_max + 1024:
+            self._heap = [bytes((rank,)) + known for known, rank in self._wanted.items()]
+            heapq.heapify(self._heap)
 
     def clear(self) -> None:
         self._heap.clear()

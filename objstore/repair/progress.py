@@ -8,6 +8,7 @@ through size and time. The speed is what was done in the last seconds, in such b
 from __future__ import annotations
 
 from collections import deque
+from operator import add
 
 WINDOW_S = 15.0
 SETTLE_S = 2.0  # a rate over less than this says nothing
@@ -64,39 +65,45 @@ class Speed:
 
     def __init__(self) -> None:
         self.cost = ItemCost()
-        self._done: deque[tuple[float, int, float, int]] = deque()  # when, items, traffic, written
+        self._done: deque[tuple[float, int, int, int]] = deque()  # when, items, traffic, written
+        self._sums = [0, 0, 0]  # of the last three: small objects make thousands of them
         self._began: float | None = None
         self._jobs = 0
 
     def begin(self, now: float) -> None:
         """An episode starts: what was done before says nothing, what an item costs does."""
         self._done.clear()
+        self._sums = [0, 0, 0]
         self._began = now
         self._jobs = 0
 
     def moved(self, now: float, traffic: float, written: int) -> None:
-        self._done.append((now, 0, traffic, written))
+        self._add(now, 0, round(traffic), written)
 
     def finished(self, now: float, traffic: float, held_s: float) -> None:
         """One item, whose bytes were told by `moved` before."""
         if self._began is None:
             self._began = now
         self._jobs += 1
-        self._done.append((now, 1, 0, 0))
+        self._add(now, 1, 0, 0)
         self.cost.add(round(traffic), held_s)
+
+    def _add(self, now: float, items: int, traffic: int, written: int) -> None:
+        self._done.append((now, items, traffic, written))
+        self._count(items, traffic, written)
+
+    def _count(self, *amounts: int) -> None:
+        self._sums = [*map(add, self._sums, amounts)]
 
     def rates(self, now: float) -> tuple[float, float, float] | None:
         """(items, traffic, written bytes) per second; None while there is too little to tell."""
         while self._done and self._done[0][0] < now - WINDOW_S:
-            self._done.popleft()
+            _, items, traffic, written = self._done.popleft()
+            self._count(-items, -traffic, -written)
         if self._began is None or not self._done or now - self._began < SETTLE_S:
             return None
         span = min(WINDOW_S, now - self._began)
-        return (
-            sum(items for _, items, _, _ in self._done) / span,
-            sum(traffic for _, _, traffic, _ in self._done) / span,
-            sum(written for *_, written in self._done) / span,
-        )
+        return self._sums[0] / span, self._sums[1] / span, self._sums[2] / span
 
     def eta_s(self, now: float, items_left: int, traffic_left: float) -> float | None:
         """None: not known."""

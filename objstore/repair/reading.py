@@ -4,6 +4,7 @@ mean."""
 from __future__ import annotations
 
 import logging
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple
 
@@ -44,6 +45,9 @@ from objstore.wire.messages import (
 )
 
 log = logging.getLogger(__name__)
+
+GAP_MAX = 8  # registers that cost less to be pulled in vain than another call
+_OBJECTS = bytes((Space.OBJECT,))
 
 
 class StateOf(NamedTuple):
@@ -143,28 +147,34 @@ async def _scan(
 async def pull_whole(
     calls: Calls, node: NodeId, partition: int, held: Sequence[bytes], wanted: Sequence[bytes]
 ) -> AsyncIterator[list[Whole]]:
-    """Pages of whole registers. held: all keys of the partition on that node, sorted; wanted: some of them, sorted.
+    """Full pages of whole registers. held: all keys of the partition on that node; wanted: some; both sorted.
 
-    Neighbours are pulled together, so that copying everything costs one call per page.
-    """
-    place = {key: i for i, key in enumerate(held)}
-    position = 0
-    floor = b""  # everything up to here has been seen
+    Those that lie near each other are pulled together with what is between them: to copy all but a few, as where
+    clients write meanwhile, costs one call per page."""
+    place, is_wanted = {key: i for i, key in enumerate(held)}, set(wanted).__contains__
+    position, floor = 0, b""  # everything up to here has been seen
+    found: list[Whole] = []
+    size = 0
     while position < len(wanted):
-        first = place[wanted[position]]
-        run = 1
-        while position + run < len(wanted) and run < limits.SCAN_RECORDS_MAX:
-            if place[wanted[position + run]] != first + run:
+        first = last = place[wanted[position]]
+        for key in wanted[position + 1 : position + limits.SCAN_RECORDS_MAX]:
+            if place[key] > min(last + 1 + GAP_MAX, first + limits.SCAN_RECORDS_MAX - 1):
                 break
-            run += 1
-        after = max(floor, held[first - 1] if first else b"")
-        page, data = await ask(calls, node, RegPull(partition, after, run), RegPulled, timeout_s=limits.RPC_TIMEOUT_S)
-        got = [one for one in records_of(page, data) if one.key in place]
-        if got:
-            yield got
-        floor = page.keys[-1] if page.keys else wanted[position + run - 1]  # none: they are gone
-        while position < len(wanted) and wanted[position] <= floor:
-            position += 1
+            last = place[key]
+        request = RegPull(partition, max(floor, held[first - 1] if first else b""), last - first + 1)
+        page, data = await ask(calls, node, request, RegPulled, timeout_s=limits.RPC_TIMEOUT_S)
+        for one in records_of(page, data):
+            if is_wanted(one.key):
+                weight = sum(map(len, one))
+                if len(found) == limits.SCAN_RECORDS_MAX or (found and size + weight > limits.SCAN_BYTES_MAX):
+                    yield found
+                    found, size = [], 0
+                found.append(one)
+                size += weight
+        floor = page.keys[-1] if page.keys else held[last]  # none: they are gone
+        position = bisect_right(wanted, floor, position)
+    if found:
+        yield found
 
 
 def records_of(page: RegPulled | RecPulled, data: bytes | memoryview) -> list[Whole]:
@@ -185,29 +195,28 @@ def read_record(key: bytes, ballot: bytes, state: bytes) -> Record:
         register = register_of(state)
         if not register.body:
             return Record(ballot, dead=tombstone(ballot, register))
-        return _meaning(RegisterKey.unpack(key), ballot, register.body)
+        return _meaning(key, ballot, register.body)
     except (msgspec.DecodeError, ValueError) as error:
         log.error("register %s cannot be read: %s", key.hex(), error)
         return Record(ballot)
 
 
-def _meaning(key: RegisterKey, ballot: bytes, body: bytes) -> Record:
-    if key.space is Space.OBJECT:
+def _meaning(packed: bytes, ballot: bytes, body: bytes) -> Record:
+    if packed[16:17] == _OBJECTS:  # nearly all are: to unpack their keys would take a quarter of the time
         state = decode(body, KeyState)
-        blobs = tuple(blob for version in state.versions for blob in version.blobs)
-        counted = any(not version.marker for version in state.versions)
-        told = waiting(state.events)
+        use = use_of(state)
         return Record(
             ballot,
-            counted,
-            blobs,
+            use.versions > 0,
+            tuple([blob for version in state.versions for blob in version.blobs]),
             state.retired,
             attempts=state.attempts,
-            use=use_of(state),
-            waiting=told,
+            use=use,
+            waiting=waiting(state.events) if state.events else (),
             moves=state.moves,
             buried=bool(state.gone),
         )
+    key = RegisterKey.unpack(packed)
     if key.space is Space.PART:
         part = decode(body, PartState)
         use = Use(upload_bytes=part.size)

@@ -11,6 +11,7 @@ from itertools import combinations
 from typing import NamedTuple
 
 from objstore.model.cluster import ErasureCode
+from objstore.repair.tally import Harm
 
 
 class Copy(NamedTuple):
@@ -51,6 +52,31 @@ def segment_level(copies: Collection[Copy], k: int, m: int, code: ErasureCode) -
         return max(0, code.k - (k - shards))
     margin = min(shards - k, tolerance(copies, k, m))
     return code.shards if margin >= m else code.k + min(margin, code.m - 1)
+
+
+class Shortfall(NamedTuple):
+    """The part of a `Flaw` that does not depend on the size."""
+
+    level: int
+    readable: int
+    harm: Harm
+    absent_at: tuple[int, ...]
+    misplaced: int  # shards that can be moved home
+
+
+def shortfall_of(
+    copies: Collection[Copy], homes: Sequence[int], live: Collection[int], k: int, m: int, code: ErasureCode
+) -> Shortfall | None:
+    """`homes`: by shard. `live`: those of them that answer. None: each shard is at home, and nowhere else."""
+    level, readable = segment_level(copies, k, m, code), {copy.shard for copy in copies}
+    away = [Copy(shard, home) for shard, home in enumerate(homes) if Copy(shard, home) not in copies]
+    if level == code.shards and not away and len(copies) == len(readable):
+        return None
+    misplaced = sum([shard in readable and home in live for shard, home in away])
+    harm = Harm.NONE
+    if len(readable) < k + m or misplaced:
+        harm = Harm.DAMAGED if len(readable) < k + m or level < code.shards else Harm.MISPLACED
+    return Shortfall(level, len(readable), harm, tuple([copy.node for copy in away]), misplaced)
 
 
 def replica_level(current: int, code: ErasureCode) -> int:

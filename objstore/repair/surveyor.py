@@ -45,7 +45,6 @@ STATS_TIMEOUT_S = 1.0
 WIDTH = 16  # calls in flight
 JUDGED_AT_ONCE = 200  # between two turns of the event loop: a few ms
 LOADED_AT_ONCE = 100  # registers, for the same reason; up to WIDTH partitions are loaded side by side
-LARGE = 4096  # registers of a partition: few of such are read whole at a time, for memory and for clients
 LARGE_AT_ONCE = 2
 BACKLOGS_AT_ONCE = 4
 BACKLOG_ROUNDS = 8  # each is a fraction of the one before, unless writers are faster than the survey
@@ -109,7 +108,7 @@ class Surveyor:
         and lacks a partition; or replicas differ, and only the next look tells a write on its way from a missed one."""
         is_first, self._has_failed = not self.stats, False
         self.stats = await self._ask_all(topology)
-        with self._registers.listening(self.stats):
+        with following.listening(self.stats, self._registers.listen, self._fragments.listen):
             await self._read(topology)
         self.complete = True
         is_unsure = is_first and (self._has_failed or any(look.suspects for look in self._meta.values()))
@@ -349,7 +348,7 @@ class Surveyor:
             found = chain.from_iterable(part.found for part in changed.values())
             self._registers.loaded(partition, self._take_changed(topology, partition, found, needed))
         else:
-            is_large = max(count for count, _ in seen) > LARGE
+            is_large = max(count for count, _ in seen) > comparing.LARGE
             async with self._large if is_large else nullcontext():
                 lagging = await self._read_whole(topology, partition, answering, heard, agreed, needed)
         if agreed is not None:

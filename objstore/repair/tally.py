@@ -61,7 +61,7 @@ class Tally:
         self._missing: dict[int, int] = {}  # segments whose shard is not at its home, by number of the node
         self._verdicts: dict[bytes, tuple[int, Harm]] = {}  # by object
         self._alike: dict[tuple[int, Harm], tuple[int, Harm]] = {}  # verdicts: one tuple for all that are the same
-        self._harmed: dict[bytes, None] = {}  # objects
+        self._harmed: dict[bytes, int] = {}  # objects, each with its rank
 
     def count_flaw(self, flaw: Flaw, sign: int) -> None:
         self._segments[flaw.harm] += sign
@@ -81,7 +81,7 @@ class Tally:
             return
         self._verdicts[key] = self._alike.setdefault(verdict, verdict)
         if verdict[1] is not Harm.NONE:
-            self._harmed[key] = None
+            self._harmed[key] = verdict[0] + (verdict[1] is Harm.MISPLACED)
         self.histogram[verdict[0]] += 1
         self.objects[verdict[1]] += 1
         if old is not None and old[1] is Harm.DAMAGED > verdict[1]:
@@ -98,9 +98,9 @@ class Tally:
     def verdict(self, key: bytes) -> tuple[int, Harm] | None:
         return self._verdicts.get(key)
 
-    def harmed(self) -> list[bytes]:
-        """Keys of all objects and parts with something to do."""
-        return [*self._harmed, *self.parts]
+    def harmed(self) -> dict[bytes, int]:
+        """Keys of all objects and parts with something to do, each with its rank as that of a `Flaw`; parts last."""
+        return self._harmed | dict.fromkeys(self.parts, len(self.histogram) - 1)
 
     def count(self, harm: Harm) -> int:
         """Objects and parts."""

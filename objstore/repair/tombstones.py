@@ -22,7 +22,9 @@ from objstore.model.errors import ObjstoreError, StaleEpoch
 from objstore.model.ids import NodeId
 from objstore.placement.topology import MetaView, Topology
 from objstore.ports import Clock
+from objstore.register.acceptor import NONE
 from objstore.register.forgetting import Forgetting, Tombstone, forgettable
+from objstore.repair.comparing import differing, in_turns
 from objstore.repair.inventory import Inventory
 from objstore.repair.reading import look_at
 from objstore.wire.messages import Ok, RegForget
@@ -94,6 +96,10 @@ class Tombstones:
             if look.fence > view.tag:
                 raise StaleEpoch(f"it is fenced at {look.fence} on node {node}")
             looks.append(look)
+        keys = await differing([look.ballots for look in looks]) | tombstones.keys()  # others are alive on all owners
+        async for some in in_turns(looks[0].ballots.items()):
+            keys.update([key for key, (accepted, _) in some if accepted == NONE])
+        looks = [one._replace(ballots={key: one.ballots[key] for key in keys if key in one.ballots}) for one in looks]
         horizon_ms = max(0, self._clock.wall_ms() - int(self._age_s * 1000))
         return forgettable(looks, tombstones, before=Ballot(horizon_ms << 16, 0).pack(), limit=REGISTERS_MAX)
 

@@ -24,9 +24,13 @@ changed by compare-and-swap.
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
+from operator import itemgetter
 
 import msgspec
 
@@ -40,8 +44,9 @@ from objstore.model.records import RegisterKey
 from objstore.placement.topology import Topology
 from objstore.register.forgetting import Look
 from objstore.register.quorum import has_majority
+from objstore.repair.comparing import differing, in_turns
 from objstore.repair.controller import room_for_out
-from objstore.repair.fencing import fence, is_blank
+from objstore.repair.fencing import fence, is_blank, large_ones
 from objstore.repair.ports import Settle
 from objstore.repair.reading import Whole, installing, look_at, pull_whole
 from objstore.wire.messages import (
@@ -59,10 +64,14 @@ from objstore.wire.messages import (
 log = logging.getLogger(__name__)
 
 WIDTH = 16  # partitions synced at a time
-BATCH = 128  # partitions per change of the map
+BATCH = 128  # partitions per change of the map,
+LARGE_BATCH = 2  # ... or large ones: each takes memory, and so long that a leader should not lose many
 DROP_TIMEOUT_S = 30.0
 
 _ZERO = bytes(16)
+
+Best = Mapping[bytes, tuple[bytes, NodeId]]  # by key: the highest accepted ballot, and who holds it
+Keys = Mapping[NodeId, Collection[bytes]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,15 +223,17 @@ class Transition:
             else:
                 synced.append(partition)
 
-        for first in range(0, len(ready), BATCH):
-            await in_parallel(WIDTH, ready[first : first + BATCH], sync)
+        large = await large_ones(self._calls, {p: [node for node in old[p] if node in fenced] for p in ready})
+        batches = _cut([p for p in ready if p not in large], BATCH) + _cut(sorted(large), LARGE_BATCH)
+        for batch in batches:
+            await in_parallel(WIDTH, batch, sync)
             if synced:
                 break
         why = next(iter(reasons), "")
         if not synced:
             return Step(now, why)
         step = await self._put(now, msgspec.structs.replace(now.map, synced=_with_bits(now.map, synced)))
-        return Step(step.now, step.held_up or (why if len(ready) <= BATCH else ""))
+        return Step(step.now, step.held_up or (why if len(batches) <= 1 else ""))
 
     async def _finish(self, now: Versioned) -> Step:
         assert now.map.next is not None
@@ -264,31 +275,38 @@ class Transition:
         tag = _joint_tag(topology.map)
         old = topology.meta_owners(partition, topology.map.current)
         new = topology.meta_owners(partition, topology.map.next)
+        _need_majority(topology, "new", new, list(filter(self._calls.is_up, new)))  # before all is read in vain
         looks = await self._look(partition, dict.fromkeys((*(node for node in old if node in fenced), *new)))
         sources = {node: looks[node] for node in old if node in looks and looks[node].fence >= tag}
         targets = {node: looks[node] for node in new if node in looks}
         _need_majority(topology, "old", old, sources)
         _need_majority(topology, "new", new, targets)
 
-        best, unsettled = _decide(sources)
-        await self._copy(partition, tag, best, sources, targets)
-        changed = [node for node, look in targets.items() if any(look.accepted(key) < best[key][0] for key in best)]
-        targets.update(await self._look(partition, changed))
-        for key, (ballot, _) in best.items():
-            if sum(look.accepted(key) >= ballot for look in targets.values()) <= len(new) // 2:
-                unsettled[key] = None
-        for key in unsettled:
-            await self._settle(RegisterKey.unpack(key))
-        await self._shut(topology, partition, sources, targets, best)
+        best, unsettled = await _decide(sources)
+        lacking = await _lacking(targets, best)
+        await self._copy(partition, tag, best, sources, lacking)
+        lacking |= await _lacking(await self._look(partition, [node for node in lacking if lacking[node]]), best)
+        without = Counter(chain.from_iterable(lacking.values()))
+        unsettled += [key for key, count in without.items() if len(lacking) - count <= len(new) // 2]
+        await self._settle_all(unsettled)
+        await self._shut(topology, partition, sources, lacking)
 
-    async def _shut(
-        self,
-        topology: Topology,
-        partition: int,
-        sources: Mapping[NodeId, Look],
-        targets: Mapping[NodeId, Look],
-        best: Mapping[bytes, tuple[bytes, NodeId]],
-    ) -> None:
+    async def _settle_all(self, keys: Sequence[bytes]) -> None:
+        """Many at a time: each that clients wrote between two of the looks may be among them."""
+        errors: list[ObjstoreError] = []
+
+        async def one(key: bytes) -> None:
+            try:
+                if not errors:
+                    await self._settle(RegisterKey.unpack(key))
+            except ObjstoreError as error:
+                errors.append(error)
+
+        await in_parallel(WIDTH, keys, one)
+        if errors:
+            raise errors[0]
+
+    async def _shut(self, topology: Topology, partition: int, sources: Mapping[NodeId, Look], lacking: Keys) -> None:
         """What absent registers refused at the old owners they refuse at the new ones: up to the floor, and below what
         was reserved. Those that lack a register come last: it would then have to be written anew to get there."""
         assert topology.map.next is not None
@@ -311,10 +329,10 @@ class Transition:
             else:
                 knowing[node] = None
 
-        whole = [n for n, look in targets.items() if all(look.accepted(key) >= best[key][0] for key in best)]
+        whole = [node for node in lacking if not lacking[node]]
         await in_parallel(max(1, len(whole)), whole, one)
         if not has_majority(new, knowing):
-            rest = [node for node in targets if node not in knowing]
+            rest = [node for node in lacking if node not in knowing]
             await in_parallel(max(1, len(rest)), rest, one)
         _need_majority(topology, "new", new, knowing)
 
@@ -338,27 +356,16 @@ class Transition:
         await in_parallel(max(1, len(asked)), asked, one)
         return {node: found[node] for node in nodes if node in found}
 
-    async def _copy(
-        self,
-        partition: int,
-        tag: int,
-        best: Mapping[bytes, tuple[bytes, NodeId]],
-        sources: Mapping[NodeId, Look],
-        targets: Mapping[NodeId, Look],
-    ) -> None:
-        lacking: dict[bytes, list[NodeId]] = {}
+    async def _copy(self, partition: int, tag: int, best: Best, sources: Mapping[NodeId, Look], lacking: Keys) -> None:
         by_source: dict[NodeId, list[bytes]] = {}
-        for key in sorted(best):
-            ballot, source = best[key]
-            nodes = [node for node, look in targets.items() if look.accepted(key) < ballot]
-            if nodes:
-                lacking[key] = nodes
-                by_source.setdefault(source, []).append(key)
+        for key in sorted(dict.fromkeys(chain.from_iterable(lacking.values()))):
+            by_source.setdefault(best[key][1], []).append(key)
         for source, keys in by_source.items():
-            held = sorted(key for key, (accepted, _) in sources[source].ballots.items() if accepted != _ZERO)
+            await asyncio.sleep(0)
+            held = sorted([key for key, (accepted, _) in sources[source].ballots.items() if accepted != _ZERO])
             async for page in pull_whole(self._calls, source, partition, held, keys):
-                for node in targets:
-                    chosen = [one for one in page if node in lacking.get(one.key, ())]
+                for node, wanted in lacking.items():
+                    chosen = [one for one in page if one.key in wanted]
                     if chosen and self._calls.is_up(node):
                         await self._install(partition, tag, node, chosen)
 
@@ -402,22 +409,46 @@ async def release_journals(calls: Calls, cluster_map: ClusterMap, leases: Mappin
                 log.info("node %s is whole again: the journal of its former life is removed", node.name)
 
 
-def _decide(sources: Mapping[NodeId, Look]) -> tuple[dict[bytes, tuple[bytes, NodeId]], dict[bytes, None]]:
-    """(highest accepted ballot and who holds it, by key; registers with a promise above it).
+async def _decide(sources: Mapping[NodeId, Look]) -> tuple[Best, list[bytes]]:
+    """Registers that can be copied; and those with a promise above their highest accepted ballot.
 
     Promises of absent registers up to the floor are kept by the floor itself, and those that they share by `_shut`."""
     floor = max(look.floor for look in sources.values())
+    first, one = next(iter(sources.items()))
+    doubtful = await differing([look.ballots for look in sources.values()])
     best: dict[bytes, tuple[bytes, NodeId]] = {}
-    promised: dict[bytes, bytes] = {}
-    for node, look in sources.items():
-        for key, (accepted, promise) in look.ballots.items():
-            promised[key] = max(promised.get(key, _ZERO), promise)
-            if accepted != _ZERO and (key not in best or accepted > best[key][0]):
-                best[key] = (accepted, node)
-    for key in best if any(look.floor != _ZERO or look.reserved != _ZERO for look in sources.values()) else ():
-        promised[key] = max(promised[key], *(look.promised(key) for look in sources.values()))
-    unsettled = {key: None for key, promise in promised.items() if promise > best.get(key, (floor, ""))[0]}
-    return {key: found for key, found in best.items() if key not in unsettled}, unsettled
+    async for some in in_turns(one.ballots.items()):
+        for key, (accepted, promise) in some:
+            if accepted == _ZERO or promise > accepted:
+                doubtful.add(key)
+            elif key not in doubtful:
+                best[key] = accepted, first
+    unsettled: list[bytes] = []
+    async for keys in in_turns(sorted(doubtful)):
+        for key in keys:
+            accepted, node = max([(look.accepted(key), node) for node, look in sources.items()], key=itemgetter(0))
+            if accepted == _ZERO:
+                if any([look.ballots[key][1] > floor for look in sources.values() if key in look.ballots]):
+                    unsettled.append(key)
+            elif any([look.promised(key) > accepted for look in sources.values()]):
+                unsettled.append(key)
+            else:
+                best[key] = accepted, node
+    return best, unsettled
+
+
+async def _lacking(looks: Mapping[NodeId, Look], best: Best) -> dict[NodeId, dict[bytes, None]]:
+    """Registers of which each has accepted less."""
+    found: dict[NodeId, dict[bytes, None]] = {node: {} for node in looks}
+    async for some in in_turns(best.items()):
+        for node, look in looks.items():
+            held = look.ballots
+            found[node] |= {key: None for key, (ballot, _) in some if key not in held or held[key][0] < ballot}
+    return found
+
+
+def _cut(partitions: Sequence[int], most: int) -> list[Sequence[int]]:
+    return [partitions[at : at + most] for at in range(0, len(partitions), most)]
 
 
 def _joint_tag(cluster_map: ClusterMap) -> int:

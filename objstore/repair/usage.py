@@ -21,8 +21,10 @@ def use_of(state: KeyState) -> Use:
     """What the versions of one key are."""
     if not state.versions:
         return NO_USE
-    markers = sum(version.marker for version in state.versions)
-    size = sum(version.size for version in state.versions)
+    markers = size = 0
+    for version in state.versions:
+        markers += version.marker
+        size += version.size
     return Use(int(not state.versions[0].marker), len(state.versions) - markers, markers, size)
 
 

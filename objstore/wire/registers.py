@@ -114,10 +114,11 @@ class RegStale(Message, frozen=True):
 
 class RegChanges(Message, frozen=True):
     """Which registers were changed here since `mark`, which this acceptor has told before (INV-26)?
-    `backfill`: no client waits for it."""
+    `backfill`: no client waits for it. `hints`: they need not be all, so a fence or a drop does not hide them."""
 
     mark: Count
     backfill: bool = False
+    hints: bool = False
 
 
 class RegChanged(Message, frozen=True):

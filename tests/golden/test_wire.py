@@ -113,7 +113,7 @@ REQUESTS: list[Request] = [
     RegReserve(3, 8, BALLOT),
     RegAccept(3, 8, KEY, BALLOT, b"listing", b"state", marked=True),
     RegAccepts([RegAccept(3, 8, KEY, BALLOT, b"listing", b"state", marked=True)], [4]),
-    RegChanges(70000, backfill=True),
+    RegChanges(70000, backfill=True, hints=True),
     RegScan(3, 8, BLOB, 1, b"a", b"z", 1000, with_state=True),
     RegPages(BLOB, 1, b"z", 90, [PageAsk(3, 8, b"a", True), PageAsk(4, 8, b"a", False, False, 99)], b"/", 2),
     RegBlanks([1, 65535], 9),

@@ -310,6 +310,14 @@ CANARIES = (
         "INV-34: a node that was started again lacks all that it had",
     ),
     Canary(
+        "hints for gateways",
+        CHANGED,
+        (Edit(" if mark >= self._forgot else None", ""),),
+        "pytest tests/unit/node/test_changed.py",
+        "INV-26: who knew a register before a fence or a drop is told that it has not changed",
+        limit=1,
+    ),
+    Canary(
         "absent at former owners",
         "objstore.register.board",
         (Edit("0 < board[_FENCE] <= tag + 1", "board[_FENCE]"),),

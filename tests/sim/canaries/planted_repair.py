@@ -24,9 +24,17 @@ CANARIES = (
     Canary(
         "changes nobody told",
         "objstore.repair.fragment_survey",
-        (Edit("self._marks[node] = reply.mark, False", "self._marks[node] = reply.mark, True"),),
+        (Edit("= _Heard(reply.mark), set()", "= _Heard(reply.mark, True), set()"),),
         "pytest tests/unit/repair/test_survey.py",
         "a node that does not know all its changes any more is taken for one that has told them",
+    ),
+    Canary(
+        "changes heard and dropped",
+        "objstore.repair.fragment_survey",
+        (Edit("changes = before.changes + reply.changes", "changes = reply.changes"),),
+        "pytest tests/unit/repair/test_following.py",
+        "what a node tells of its fragments during a long look is never taken over",
+        limit=1,
     ),
     Canary(
         "sync from one acceptor",
@@ -40,7 +48,7 @@ CANARIES = (
     Canary(
         "sync does not settle",
         TRANSITION,
-        (Edit("best, unsettled = _decide(sources)", "best, unsettled = _decide(sources)[0], {}"),),
+        (Edit("= await _decide(sources)", "= (await _decide(sources))[0], []"),),
         "pytest tests/unit/repair/test_transition.py",
         "at a layout change a value is copied although a rival's promise stands above it",
         limit=1,

@@ -18,9 +18,10 @@ from objstore.model.survey import Budget, Kind
 from objstore.placement.layout import compute_layout
 from objstore.placement.topology import Topology
 from objstore.repair import dispatcher
-from objstore.repair.dispatcher import FAILED_AFTER, Dispatcher, Parked, Silence
+from objstore.repair.dispatcher import FAILED_AFTER, Dispatcher, Silence
 from objstore.repair.inventory import Inventory
 from objstore.repair.pace import Pace
+from objstore.repair.parking import Parked
 from objstore.repair.record import Record
 from objstore.repair.settings import RepairSettings
 from objstore.repair.tally import Harm
@@ -177,6 +178,24 @@ def test_a_failing_item_backs_off_is_reported_and_holds_up_nobody() -> None:
         assert not bench.dispatcher.failures
 
     run(main, 2)
+
+
+def test_what_is_parked_is_counted_as_it_is_now() -> None:
+    async def main() -> None:
+        bench = Bench(8, missing=0)
+        bench.live(*NODES[1:])
+        bench.judge()
+        bench.silence = Silence(frozenset(NODES[:1]), frozenset(NODES[:1]))
+        await bench.work(5)
+        hurt, inventory = bench.debt, bench.inventory
+        for gone, segment in enumerate(list(inventory.flaws), 1):
+            inventory.set_record(0, inventory.users_of(BlobId(segment[:16]))[0], None)
+            bench.judge()
+            counts, left = bench.dispatcher.parked()
+            assert counts[Parked.WAITING] == hurt - gone and left == inventory.tally.left(Harm.DAMAGED)
+        assert hurt > 1
+
+    run(main, 3)
 
 
 def test_parked_work_comes_back_when_nodes_do() -> None:

@@ -14,12 +14,13 @@ from objstore.model.ids import NodeId
 from objstore.node import changed
 from objstore.node.registers import RegisterStore
 from objstore.register.acceptor import NONE
-from objstore.repair import following
+from objstore.repair import following, fragment_survey
 from objstore.repair.following import Part, evened
 from objstore.repair.reading import StateOf
 from objstore.repair.record import Record
 from objstore.repair.surveyor import Surveyor
 from objstore.wire.messages import RegAccept, RegRefused
+from tests.sim.checks import held_fragments
 from tests.sim.cluster import SimClock, SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.rig import MappedCluster
@@ -68,6 +69,22 @@ def test_no_partition_is_read_whole_because_more_was_written_meanwhile() -> None
     run(main, 23)
 
 
+def test_nor_because_nodes_were_fenced() -> None:
+    """As by each change of the layout. It ends what gateways keep; the survey has its digests."""
+
+    async def main() -> None:
+        async with MappedCluster(23) as sim, busy(sim) as looker:
+            for _ in range(4):
+                await looker.look(2)
+                for machine in sim.machines:
+                    assert machine.service is not None
+                    machine.service._registers.changed.forget()
+            await looker.look(4)
+            assert not looker.calls.count["RegPull"]
+
+    run(main, 23)
+
+
 def test_nor_because_one_look_took_longer_than_nodes_remember(monkeypatch: pytest.MonkeyPatch) -> None:
     """As the reading of a large partition does; then that would never end."""
     monkeypatch.setattr(changed, "KEPT", 150)
@@ -89,6 +106,45 @@ def test_nor_because_one_look_took_longer_than_nodes_remember(monkeypatch: pytes
             assert sum(looker.inventory.tally.histogram) > known + 4 * changed.KEPT
             assert not looker.calls.count["RegPull"]
             assert sum(looker.inventory.tally.histogram[:6]) == 0
+
+    run(main, 23)
+
+
+def test_lists_of_fragments_are_read_once_however_much_is_stored_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(changed, "KEPT", 20)
+    monkeypatch.setattr(following, "LISTEN_S", 0.1)
+    monkeypatch.setattr(fragment_survey, "TAKEN_AT_ONCE", 7)
+
+    async def main() -> None:
+        async with MappedCluster(23) as sim:
+            await sim.engines[0].create_bucket("b")
+            for number in range(20):
+                await put(sim, f"old {number}", 40_000)
+            looker, is_over = Looker(sim), False
+            read = looker.surveyor._fragments._list
+
+            async def slowly(node: NodeId, partition: int) -> bytes:
+                found = await read(node, partition)
+                await asyncio.sleep(2)
+                return found
+
+            async def load() -> None:
+                for number in count():
+                    if is_over:
+                        return
+                    await put(sim, f"k{number}", 40_000)
+                    await asyncio.sleep(0.04)  # between two looks nobody listens
+
+            monkeypatch.setattr(looker.surveyor._fragments, "_list", slowly)
+            writer = asyncio.create_task(load())
+            await looker.look(4)
+            is_over = True
+            await writer
+            await looker.look(2)
+            holdings, nodes = looker.inventory.holdings, looker.inventory.live
+            assert min(map(holdings.count, nodes)) > 4 * changed.KEPT
+            assert looker.calls.count["FragList"] == len(nodes) * looker.inventory.topology.map.partitions
+            assert {(node, one) for node in nodes for one in holdings.all_on(node)} == held_fragments(sim).keys()
 
     run(main, 23)
 

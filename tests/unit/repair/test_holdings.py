@@ -8,7 +8,6 @@ import pytest
 
 from objstore.model.ids import NodeId
 from objstore.repair.holdings import Holdings
-from objstore.wire.fragments import FRAGMENT_CHANGE
 
 NODES = (NodeId("a"), NodeId("b"))
 
@@ -42,7 +41,7 @@ def test_lists_changes_and_notes_add_up(seed: int) -> None:
                     (partition, bytes((partition, random.randrange(12))) + bytes(19), i % 2 == 0) for i in range(5)
                 ]
                 holdings.ask(node)
-                assert holdings.change(node, b"".join(FRAGMENT_CHANGE.pack(*change) for change in changes))
+                assert holdings.change(node, changes)
                 for _, one, is_here in changes:
                     (held[place].add if is_here else held[place].discard)(one)
             case _:
@@ -58,7 +57,7 @@ def test_lists_changes_and_notes_add_up(seed: int) -> None:
 def test_news_are_taken_during_repair_unless_they_contradict_what_it_did_meanwhile(is_here: bool) -> None:
     holdings, node = Holdings(lambda *_: None, lambda *_: None), NODES[0]
     rebuilt, other = b"r" * 21, b"o" * 21
-    news = FRAGMENT_CHANGE.pack(0, other, True) + FRAGMENT_CHANGE.pack(0, rebuilt, is_here)
+    news = [(0, other, True), (0, rebuilt, is_here)]
     holdings.ask(node)
     holdings.note_stored(node, 0, rebuilt)
     assert holdings.change(node, news) is is_here

@@ -100,7 +100,7 @@ def test_a_quiet_look_asks_for_counters_only_and_a_change_re_reads_only_its_part
             looker.calls.count.clear()
             await looker.look(3)
             assert looker.inventory.tally.histogram == [0, 0, 0, 0, 0, 0, 21]
-            assert looker.calls.count["FragList"] == 6, "one partition, on the nodes that took a shard"
+            assert not looker.calls.count["FragList"], "nodes tell what came and went"
             assert looker.calls.count["RegPull"] + looker.calls.count["RegRead"] + looker.calls.count["RegScan"] <= 3
             looker.calls.count.clear()
             for number in range(10):
@@ -111,7 +111,7 @@ def test_a_quiet_look_asks_for_counters_only_and_a_change_re_reads_only_its_part
                 assert now == clients, "repair would take the survey for a client, and hold back"
             await looker.look()
             assert looker.inventory.tally.histogram == [0, 0, 0, 0, 0, 0, 31]
-            assert not looker.calls.count["FragList"], "from then on nodes tell what came and went"
+            assert not looker.calls.count["FragList"]
             assert not looker.calls.count["RegPull"] + looker.calls.count["RegRead"], "and which registers have changed"
 
     run(main, 21)

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import random
+from math import ceil
 
 import pytest
 
+from objstore.model import limits
 from objstore.model.clock import Ballot
 from objstore.model.errors import InvalidRequest, Unavailable
 from objstore.model.ids import NodeId
 from objstore.model.records import Register, encode
 from objstore.placement.topology import Topology
+from objstore.repair import comparing
+from objstore.repair.reading import pull_whole
 from objstore.wire import messages as m
 from tests.sim.loop import run
 from tests.unit.repair.acceptors import Crash, World, append, key_of, layout_of, make_world, words
@@ -73,6 +77,47 @@ def test_only_partitions_that_are_blank_with_all_old_owners_are_not_read(earlier
         assert await world.change_layout(2, layout_of("ABCDEF", ["DEF"])) == ""
         await check(world, stored)
         assert len(read) == (4 if earlier_release else 1)
+
+    run(main, 1)
+
+
+def test_large_partitions_are_synced_and_marked_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A leader that held them all at once would have no time for its lease, and the next would begin anew."""
+    monkeypatch.setattr(comparing, "LARGE", 2)
+    monkeypatch.setattr(comparing, "AT_ONCE", 3)
+
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        stored = await fill(world, 60)
+        read: list[set[int]] = [set()]
+
+        def before(node: NodeId, request: m.Request) -> None:
+            if isinstance(request, m.RegPull):
+                read[-1].add(request.partition)
+
+        world.acceptors.before_call, world.coordinator.before_put = before, lambda: read.append(set())
+        assert await world.change_layout(2, layout_of("ABCDEF", ["DEF"])) == ""
+        assert [len(some) for some in read if some] == [2, 2]
+        await check(world, stored)
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize(("every", "pulls"), [(1, 4), (3, 4), (25, 4), (10, 10)])
+def test_registers_that_lie_near_each_other_are_pulled_together_and_handed_over_in_full_pages(
+    every: int, pulls: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SCAN_RECORDS_MAX", 25)
+
+    async def main() -> None:
+        world, asked = make_world("ABC", ["ABC"]), list[m.Request]()
+        await fill(world, 500)
+        partition = max(range(4), key=lambda one: len(world.acceptors.table(NodeId("A"), one)))
+        held = sorted(world.acceptors.table(NodeId("A"), partition))[:100]
+        world.acceptors.before_call = lambda node, request: asked.append(request)
+        pages = [page async for page in pull_whole(world.acceptors, NodeId("A"), partition, held, held[::every])]
+        assert [one.key for page in pages for one in page] == held[::every]
+        assert (len(asked), len(pages)) == (pulls, ceil(100 / every / 25))
 
     run(main, 1)
 
