@@ -227,7 +227,7 @@ class Surveyor:
             async for alike, differing in pages:
                 # No digest vouches for a page: owners that lack more than a tombstone may have dropped the partition.
                 sure = [one for one in alike if one.ballot != NONE or one.key not in known or known[one.key].dead]
-                unchanged = self._take_changed(topology, partition, sure, needed)
+                unchanged = self._take_changed(topology, partition, sure, needed, is_everybody=False)
                 self._registers.caught_up(partition, [one.key for one in sure], unchanged)
                 left += differing + len(alike) - len(sure)
                 if left > following.KEYS_MAX:
@@ -346,7 +346,8 @@ class Surveyor:
             }
             lagging = self._load_lags(partition, ballots, heard)
             found = chain.from_iterable(part.found for part in changed.values())
-            self._registers.loaded(partition, self._take_changed(topology, partition, found, needed))
+            is_everybody = len(answering) == len(topology.meta_view(partition).sets[0])
+            self._registers.loaded(partition, self._take_changed(topology, partition, found, needed, is_everybody))
         else:
             is_large = max(count for count, _ in seen) > comparing.LARGE
             async with self._large if is_large else nullcontext():
@@ -388,14 +389,16 @@ class Surveyor:
         return digest is not None and all(turned(digest, known, one.found) == one.whole for one in changed.values())
 
     def _take_changed(
-        self, topology: Topology, partition: int, found: Iterable[StateOf], needed: dict[int, None]
+        self, topology: Topology, partition: int, found: Iterable[StateOf], needed: dict[int, None], is_everybody: bool
     ) -> set[bytes]:
         """Returns the keys that were known so."""
         look, known = self._meta[partition], self.inventory.records.get(partition, {})
         newest = {one.key: one for one in sorted(found, key=attrgetter("ballot"))}
         held = {key: known[key].ballot if key in known else NONE for key in newest}
-        # What only a silent owner has accepted stays known; a register that all have forgotten does not.
-        new = [one for key, one in newest.items() if one.ballot > held[key] or (one.ballot == NONE != held[key])]
+        # What only a silent owner has accepted stays known, until he is no owner any more; a register that all have
+        # forgotten does not.
+        other = [one for key, one in newest.items() if one.ballot != held[key]]
+        new = [one for one in other if is_everybody or one.ballot > held[one.key] or one.ballot == NONE]
         assert look.digest is not None
         look.digest = turned(look.digest, known, new)
         if self._take(topology, partition, new, needed):
