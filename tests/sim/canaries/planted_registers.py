@@ -372,7 +372,7 @@ CANARIES = (
     Canary(
         "reservation forgotten",
         ACCEPTORS,
-        (Edit('self._absent.recall(found.partition)', "pass"),),
+        (Edit("self._absent.recall(found.partition)", "pass"),),
         "pytest tests/unit/node/test_reserve.py",
         "INV-27: a node forgets at its next start what was reserved",
     ),

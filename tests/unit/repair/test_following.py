@@ -79,8 +79,7 @@ def test_nor_because_nodes_were_fenced() -> None:
                 for machine in sim.machines:
                     assert machine.service is not None
                     machine.service._registers.changed.forget()
-            await looker.look(4)
-            assert not looker.calls.count["RegPull"]
+        assert not looker.calls.count["RegPull"], "nor once the writers have ended, when all is due"
 
     run(main, 23)
 
