@@ -17,7 +17,7 @@ from objstore.admin.codes import CODES
 from objstore.admin.machines import machine_reasons, median_ms, skews_s
 from objstore.admin.status import NodeCondition, NodeStatus, ProcessStatus, Reason, Status, Verdict
 from objstore.model.cluster import ClusterMap, GatewayLease, Node, NodeLease, who_died
-from objstore.model.survey import ObjectCounts, RepairProgress, Survey, as_led, leader_of
+from objstore.model.survey import METADATA_MOVE, ObjectCounts, RepairProgress, Survey, as_led, leader_of
 from objstore.model.usage import BucketUse, UsageHead
 
 VIEW_FRESH_MS = 8_000  # an older survey proves nothing; one of an idle cluster is up to 4 s old, more on a busy machine
@@ -425,6 +425,7 @@ def _notify_reasons(survey: Survey | None, at_ms: int) -> list[Reason]:
 def _is_stalled(repair: RepairProgress, at_ms: int) -> bool:
     """It is at work on objects, and finished none lately: rates are those of the last seconds."""
     works = repair.state in ("running", "throttled") and repair.done < repair.total and repair.started_ms > 0
+    works = works and not repair.reason.startswith(METADATA_MOVE)  # objects wait for that, and no shard is made
     return works and at_ms - repair.started_ms > STALLED_MS and repair.bytes_per_s == 0 == repair.items_per_s
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -30,7 +30,7 @@ from objstore.codec.windows import remake, window_length
 from objstore.engine.calls import Calls, ask
 from objstore.engine.types import Moved, Placed, Trimmed
 from objstore.model import limits
-from objstore.model.errors import Corrupt, NotFound, ObjstoreError, QuorumLost
+from objstore.model.errors import Corrupt, NotFound, ObjstoreError, QuorumLost, Unreachable
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.ports import Buffer
@@ -117,17 +117,21 @@ class Rebuilder:
             stored += await self._store(job, header, source, job.rebuild, slot, window_bytes)
         return stored
 
-    async def trim(self, job: Job, trimmed: Trimmed, epoch: int, still_valid: Callable[[], bool]) -> bool:
-        """Delete the extra copy, if the one at home reads well and the layout is still what the plan was made for.
+    async def prepare_trim(self, job: Job, trimmed: Trimmed, epoch: int) -> Callable[[], Awaitable[None]]:
+        """If the copy at home reads well: what deletes the extra one.
 
-        epoch: of that layout; a node that was told of a newer one refuses (objstore/node/trimming.py)."""
+        epoch: of the layout that the plan was made for; a node that was told of a newer one refuses
+        (objstore/node/trimming.py)."""
         fragment = job.fragment(trimmed.shard).pack()
         await self._verify(trimmed.home, fragment, epoch, WRITE_TIMEOUT_S)  # the survey waits meanwhile
-        if not still_valid():
-            return False
-        request = FragDelete(job.partition, fragment, epoch)
-        await ask(self._calls, trimmed.extra, request, Ok, timeout_s=WRITE_TIMEOUT_S)
-        return True
+
+        async def delete() -> None:
+            if not self._calls.is_up(trimmed.home):
+                raise Unreachable(f"node {trimmed.home} has fallen silent since its copy was read")
+            request = FragDelete(job.partition, fragment, epoch)
+            await ask(self._calls, trimmed.extra, request, Ok, timeout_s=WRITE_TIMEOUT_S)
+
+        return delete
 
     def _source(self, job: Job, shape: SegmentShape, holders: Mapping[int, Sequence[NodeId]], *, need: int) -> _Source:
         return _Source(self._calls, job, shape, holders, need, backfill=self._backfill)

@@ -25,6 +25,7 @@ second (a number above 0), or as fast as it can (unlimited)."""
 EVENTS_KEPT = 50
 RECEIPTS_KEPT = 10
 UNREAD_S = 5.0  # data that change all the time are looked at only so often
+METADATA_MOVE = "metadata moves to layout"  # how the reason of repair begins while it does nothing else
 FAILED_SHOWN = 50
 
 

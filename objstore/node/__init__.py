@@ -5,7 +5,7 @@ identity       which node this data folder is; rebuild: the fragment index from 
                salvage: reading them, and old journals, where the medium does not give everything
 registers      the acceptor side of the key registers; register_rows, register_pages: rows and pages of them
                register_changes: what a change makes of rows, journal and counters; recent: those used lately, in memory
-               register_requests: what requests have to be like
+               register_requests: what requests have to be like; fences, absent: what whole partitions refuse
 fragments      keep, verify, delete; stored: checking where it lies; puts: what arrives whole, streams: in pieces
 reads          their bytes for others, from the page cache or past it
 index          rows that say where a fragment is; claims: changes of one fragment follow each other

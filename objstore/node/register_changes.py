@@ -72,6 +72,14 @@ class Totals:
             self.digests[partition] ^= hash_of(key, new)
             self.live[partition] += _length(key, step.after)
 
+    def shed(self, partition: int, gone: Sequence[rows.Row]) -> None:
+        self.changes[partition] += 1
+        for row in gone:
+            if row.is_written:
+                self.counts[partition] -= 1
+                self.digests[partition] ^= hash_of(row.place[2:], row.accepted)
+                self.live[partition] -= row.record_length
+
     def drop(self, partition: int) -> None:
         self.counts[partition] = self.digests[partition] = self.live[partition] = 0
         self.changes[partition] += 1

@@ -145,13 +145,22 @@ def removal(place: bytes, held: Held) -> list[Write]:
 
 def removing(kv: KV, partition: int) -> list[Write]:
     """Rows that forget every register of a partition, and its floor."""
-    writes: list[Write] = [(FLOOR, _PARTITION.pack(partition), None)]
-    start, end = _PARTITION.pack(partition), successor(_PARTITION.pack(partition))
-    for key, raw in rows_of(kv, REG, start, end):
-        writes.append((REG, key, None))
+    start = _PARTITION.pack(partition)
+    return [(FLOOR, start, None), *_removals(rows_of(kv, REG, start, successor(start)))]
+
+
+def shedding(kv: KV, partition: int, most: int) -> tuple[list[Write], list[Row]]:
+    """Rows that forget the first registers of a partition, and these. What absent ones refuse stays."""
+    start = _PARTITION.pack(partition)
+    found = kv.scan(REG, start + b"\x00", successor(start), limit=most)
+    return [*_removals(found)], [unpack(key, raw) for key, raw in found]
+
+
+def _removals(found: Iterable[tuple[bytes, bytes]]) -> Iterator[Write]:
+    for key, raw in found:
+        yield REG, key, None
         if unpack(key, raw).has_inline:
-            writes.append((INLINE, key, None))
-    return writes
+            yield INLINE, key, None
 
 
 def unpack(key: bytes, raw: bytes) -> Row:

@@ -6,19 +6,16 @@ once, because refusing is always safe. Reads answer from committed rows only.
 
 Not here: rounds, majorities and layouts (the proposer's), how rows look (`register_rows`), lists (`register_lists`).
 
-Fences: a request with a tag below the fence of its partition is answered RegStale. The fence counts from the moment
-it is asked for; what others are told of it (RegPull) is the durable one, read before the rows, so that nothing
-accepted below it can appear after it. What absent registers refuse is in `objstore.node.absent`.
+What is refused for its tag is in `objstore.node.fences`, what absent registers refuse in `objstore.node.absent`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from array import array
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import accumulate, islice
 
 import msgspec
 from msgspec.structs import replace
@@ -29,7 +26,8 @@ from objstore.node import register_rows as rows
 from objstore.node.absent import AbsentRegisters
 from objstore.node.changed import KEPT, Changed
 from objstore.node.commit import GroupCommit, Planned
-from objstore.node.journal_format import encode_drop, encode_fence, encode_forget
+from objstore.node.fences import Fences
+from objstore.node.journal_format import encode_drop, encode_forget
 from objstore.node.names import Names
 from objstore.node.recent import Recent
 from objstore.node.register_changes import Step, Totals, stored
@@ -55,12 +53,14 @@ from objstore.wire.messages import (
     RegFence,
     RegForget,
     RegInstall,
+    RegLeft,
     RegLook,
     RegPrepare,
     RegPull,
     RegRead,
     RegRefused,
     RegReserve,
+    RegShed,
     RegStale,
     RegState,
     RegTaken,
@@ -68,6 +68,7 @@ from objstore.wire.messages import (
 )
 
 DROP_REGISTERS_MAX = 50_000  # forgotten in one commit, unless one partition alone has more
+SHED_REGISTERS_MAX = 2048  # writes of clients wait for that commit
 
 _Answer = tuple[Reply, Buffer]
 
@@ -87,19 +88,18 @@ class RegisterStore:
         self._recent = Recent()
         self.changed = changed
         self._places: deque[bytes] = deque(maxlen=KEPT)  # of the last of these changes
-        self._dropping: dict[int, int] = {}  # partition -> drops not durable yet
-        self._fencing: dict[int, int] = {}  # partition -> fences not durable yet
-        self._fences = array("Q", bytes(8 * partitions))
+        self._dropping: dict[int, int] = {}  # partition -> drops and steps of shedding not durable yet
+        self._fences = Fences(kv, commits, partitions)
+        self._fence = self._fences.of
         self._absent = AbsentRegisters(kv, commits)
         self.totals = Totals(partitions)
         self.queued, self.dropping = self._queued.keys(), self._dropping.keys()
 
     def recover(self) -> None:
         """Blocking, once, at start: what is kept in memory, from the rows."""
-        for partition, tag in rows.fences(self._kv):
-            self._fences[partition] = tag
+        self._fences.recover()
         self._absent.recover()
-        self.names = Names(self._recalled(), max(self._fences))
+        self.names = Names(self._recalled(), self._fences.highest)
 
     def _recalled(self) -> Iterator[tuple[int, list[bytes]]]:
         """Takes note of every row, and yields their partitions and keys."""
@@ -115,7 +115,7 @@ class RegisterStore:
 
     @property
     def is_fenced(self) -> bool:
-        return any(self._fences)
+        return self._fences.highest > 0
 
     @property
     def live_bytes(self) -> int:
@@ -133,7 +133,7 @@ class RegisterStore:
     def read(self, request: RegRead, payload: Buffer) -> _Answer | None:
         """None: it has to wait (`read_later`)."""
         tag, partition = request.tag, request.partition
-        if acceptor.is_joint(tag) and (tag > self._fence(partition) or partition in self._fencing):
+        if acceptor.is_joint(tag) and (tag > self._fence(partition) or partition in self._fences.rising):
             return None
         return self._read(request)
 
@@ -244,7 +244,8 @@ class RegisterStore:
                 steps[place] = Step(request.partition, request.tag, place, held, Held(ballots, listing, state, data))
             wait = wait or place in self._queued
         if steps:
-            await self._put(list(steps.values()))
+            self.changed.forget()  # named, they would crowd out what clients change, and be read by the survey in vain
+            await self._put(list(steps.values()), is_named=False)
         elif wait:
             await self._commits.submit()
         return Ok(), b""
@@ -319,25 +320,10 @@ class RegisterStore:
         return Ok(), b""
 
     def _raise_fence(self, partitions: Sequence[int], tag: int, *, ends_copies: bool = True) -> asyncio.Future[None]:
-        raised = list(dict.fromkeys(partitions))
-        fences_settled = self._fence_settled(raised)
-
-        def settled(error: ObjstoreError | None) -> None:
-            fences_settled(error)
-            for partition in raised:
-                self._fencing[partition] -= 1
-                if not self._fencing[partition]:
-                    del self._fencing[partition]
-
-        writes = [rows.fence_write(partition, tag) for partition in raised]
-        records = [encode_fence(partition, tag) for partition in raised]
-        done = self._commits.submit(writes, records=records, settled=settled)
+        done = self._fences.raise_to(partitions, tag)
         if ends_copies:
             self.changed.forget()  # who knows the older layout is to hear of the new one
         self.names.fence(tag)
-        for partition in raised:
-            self._fences[partition] = tag
-            self._fencing[partition] = self._fencing.get(partition, 0) + 1
         return done
 
     async def drop(self, request: RegDrop, payload: Buffer) -> _Answer:
@@ -347,6 +333,43 @@ class RegisterStore:
         for done in waiting:
             await done
         return Ok(), b""
+
+    async def shed(self, request: RegShed, payload: Buffer) -> _Answer:
+        """Nobody asks this node under that tag, and lower ones are refused before a row goes: so it does no harm that
+        a partition is here in part, also after a crash. To become an owner again takes a drop under a higher tag."""
+        counts, tag = self.totals.counts, request.tag
+        held = [p for p in dict.fromkeys(request.partitions) if self._fence(p) <= tag and counts[p]]
+        sums = accumulate([counts[partition] for partition in held])
+        if self._dropping:
+            await self._commits.submit()  # else two steps could take all, and neither be the last
+        elif whole := [partition for partition, size in zip(held, sums, strict=True) if size <= SHED_REGISTERS_MAX]:
+            await self._drop(whole, tag)
+        elif held:
+            await self._shed_some(held[0], tag)
+        return RegLeft(sum([counts[partition] for partition in held])), b""
+
+    def _shed_some(self, partition: int, tag: int) -> asyncio.Future[None]:
+        gone: list[rows.Row] = []
+
+        def plan() -> Planned:
+            writes, gone[:] = rows.shedding(self._kv, partition, SHED_REGISTERS_MAX)
+            return Planned(writes)
+
+        def settled(error: ObjstoreError | None) -> None:
+            self._note_dropping(partition, -1)
+            if error is None:
+                self._recent.clear()
+                self.totals.shed(partition, gone)
+
+        if self._fence(partition) < tag:
+            self._raise_fence([partition], tag)
+        done = self._commits.submit(plan=plan, settled=settled)
+        self._note_dropping(partition, +1)  # a page that is being read there must not pass for all of it (INV-4)
+        return done
+
+    def _note_dropping(self, partition: int, step: int) -> None:
+        if count := self._dropping.pop(partition, 0) + step:
+            self._dropping[partition] = count
 
     def _drop_groups(self, partitions: Sequence[int]) -> list[list[int]]:
         groups: list[list[int]] = []
@@ -369,50 +392,33 @@ class RegisterStore:
                 writes.extend(rows.removing(self._kv, partition))
             return Planned(writes, [encode_drop(partition, tag) for partition in partitions])
 
-        fences_settled = self._fence_settled(partitions)
-
         def settled(error: ObjstoreError | None) -> None:
-            fences_settled(error)
             self.changed.forget()
             for partition in partitions:
-                self._dropping[partition] -= 1
-                if not self._dropping[partition]:
-                    del self._dropping[partition]
+                self._note_dropping(partition, -1)
                 if error is None:
                     self._recent.clear()
                     self.totals.drop(partition)
                 else:
+                    self._fences.reread([partition])
                     self._absent.reread(partition)
 
         done = self._commits.submit(plan=plan, settled=settled)
         self.changed.forget()
         self.names.fence(tag)
         for partition in partitions:
-            self._fences[partition] = tag
+            self._fences.note(partition, tag)
             self._absent.drop(partition)
-            self._dropping[partition] = self._dropping.get(partition, 0) + 1
+            self._note_dropping(partition, +1)
         gone = {rows.place_of(partition, b"") for partition in partitions}
         for place in [place for place in self._queued if place[:2] in gone]:
             del self._queued[place]
         return done
 
-    def _fence_settled(self, partitions: Sequence[int]) -> Callable[[ObjstoreError | None], None]:
-        def settled(error: ObjstoreError | None) -> None:
-            if error is not None and self._commits.fatal is None:
-                for partition in partitions:
-                    self._fences[partition] = rows.read_fence(self._kv, partition)
-
-        return settled
-
     # --- inside --------------------------------------------------------------------------------------------
 
-    def _fence(self, partition: int) -> int:
-        if partition >= self.partitions:
-            raise InvalidRequest(f"partition {partition} does not exist: this cluster has {self.partitions}")
-        return self._fences[partition]
-
     def _stale(self, partition: int) -> RegStale:
-        return RegStale(self._fences[partition])
+        return RegStale(self._fence(partition))
 
     def _report(self, partition: int, held: Held, mark: int = 0) -> RegState:
         if held.acceptor.accepted == NONE:
@@ -441,7 +447,7 @@ class RegisterStore:
             return held
         return NOTHING if partition in self._dropping else self._durable(place, with_data=False)
 
-    def _put(self, steps: list[Step], told: Sequence[bytes] = ()) -> asyncio.Future[None]:
+    def _put(self, steps: list[Step], told: Sequence[bytes] = (), *, is_named: bool = True) -> asyncio.Future[None]:
         """Queue them; `told`: the records of those that forget. Counts and digests follow once they are durable."""
         writes, pointing, records, light = stored(steps, told)
         done = self._commits.submit(
@@ -449,7 +455,7 @@ class RegisterStore:
         )
         for step in steps:
             self._queued[step.place] = step.after
-            if step.before.acceptor.accepted != step.after.acceptor.accepted:
+            if is_named and step.before.acceptor.accepted != step.after.acceptor.accepted:
                 self.changed.add(step.place[2:])
                 self._places.append(step.place)
         return done

@@ -230,6 +230,7 @@ class NodeService:
             msg.RegInstall: registers.install,
             msg.RegDigests: registers.digests,
             msg.RegDrop: registers.drop,
+            msg.RegShed: registers.shed,
             msg.RecPull: lost.pull,
             msg.RecDone: lost.done,
             msg.RegForget: registers.forget,

@@ -6,7 +6,7 @@ older value is left anywhere that could come back. Nothing else is proof of that
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -60,24 +60,35 @@ class Forgetting(NamedTuple):
     registers: list[tuple[bytes, bytes]]  # (key, the ballot it was last accepted at; ZERO: it was only promised)
 
 
-def forgettable(
-    looks: Sequence[Look], tombstones: Mapping[bytes, Tombstone], *, before: bytes, limit: int
-) -> Forgetting | None:
+class Candidates:
     """looks: of all owners of the partition. tombstones: those that are known, by key.
 
     Ballots from `before` on are left alone. So is whatever would put the floor above a register that some owner lacks:
     the accept that brings it there would be refused. (Neither is needed for safety.)
     """
-    bound = before
-    found: list[tuple[bytes, bytes, bytes]] = []
-    for key in dict.fromkeys(key for look in looks for key in look.ballots):
-        accepted = [look.accepted(key) for look in looks]
-        top = max(accepted)
-        dead = tombstones.get(key, _NONE) if top != _ZERO else _NONE
-        alike = all(one == top or (one == _ZERO and looks[i].floor >= top) for i, one in enumerate(accepted))
-        if dead.ballot == top and alike:
-            found.append((max(dead.floor, *(look.ballots.get(key, _NEVER)[1] for look in looks)), key, top))
-        elif min(accepted) != top:
-            bound = min(bound, top)
-    chosen = [one for one in sorted(found) if one[0] < bound][:limit]
-    return Forgetting(chosen[-1][0], [(key, top) for _, key, top in chosen]) if chosen else None
+
+    def __init__(self, looks: Sequence[Look], tombstones: Mapping[bytes, Tombstone], *, before: bytes) -> None:
+        self._looks = looks
+        self._tombstones = tombstones
+        self._bound = before
+        self._found: list[tuple[bytes, bytes, bytes]] = []  # the floor that it needs, key, ballot
+
+    def weigh(self, keys: Iterable[bytes]) -> None:
+        """Each once; those that all owners hold alike and alive may be left out."""
+        looks = self._looks
+        for key in keys:
+            held = [look.ballots.get(key, _NEVER) for look in looks]
+            accepted = [ballot for ballot, _ in held]
+            top, promised = max(accepted), max([promise for _, promise in held])
+            dead = self._tombstones.get(key, _NONE) if top != _ZERO else _NONE
+            alike = all(one == top or (one == _ZERO and looks[i].floor >= top) for i, one in enumerate(accepted))
+            if dead.ballot == top and alike:
+                if any([key in look.ballots for look in looks]):
+                    self._found.append((max(dead.floor, promised), key, top))
+            elif min(accepted) != top:
+                self._bound = min(self._bound, top)
+
+    def chosen(self) -> Forgetting | None:
+        """In the order in which they were weighed."""
+        chosen = [one for one in self._found if one[0] < self._bound]
+        return Forgetting(max(chosen)[0], [(key, top) for _, key, top in chosen]) if chosen else None

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from objstore.engine.rebuilding import Stored
 from objstore.model.cluster import ClusterMap
 from objstore.model.ids import NodeId
-from objstore.model.survey import FAILED_SHOWN, FailedItem, Kind, NodeHoldings, ObjectCounts, Survey
+from objstore.model.survey import FAILED_SHOWN, METADATA_MOVE, FailedItem, Kind, NodeHoldings, ObjectCounts, Survey
 from objstore.ports import Clock
 from objstore.repair.damage import item_name
 from objstore.repair.dispatcher import FAILED_AFTER, Dispatcher, Hopeless
@@ -194,4 +194,4 @@ def how_far(cluster_map: ClusterMap) -> str:
     if cluster_map.next is None:
         return ""
     synced = f"{cluster_map.synced_count} of {cluster_map.partitions} partitions"
-    return f"metadata moves to layout {cluster_map.next.epoch}: {synced}"
+    return f"{METADATA_MOVE} {cluster_map.next.epoch}: {synced}"

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
@@ -21,6 +21,7 @@ from typing import NamedTuple, Protocol
 
 from objstore.engine.calls import in_parallel
 from objstore.engine.rebuilding import Job, Rebuilder, Stored
+from objstore.engine.types import Trimmed
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.survey import Kind
@@ -90,6 +91,9 @@ class _Running:
     scale: float  # bytes read and written per byte written
     margin: int  # losses that the segment survives now
     weight: float  # see Pace.weight_of_job
+
+
+_Trim = tuple[bytes, Job, Trimmed, Callable[[], Awaitable[None]]]  # the segment, ..., what deletes the copy
 
 
 class Dispatcher:
@@ -350,38 +354,42 @@ class Dispatcher:
 
     # --- trims ---
 
-    async def trim(self, may_act: Callable[[], bool]) -> int:
-        """Call between two looks. Deletes copies that are also at home, after home has read its own back."""
+    async def trim(self, may_act: Callable[[], bool]) -> None:
+        """Call between two looks. Deletes copies that are also at home, after home has read its own back; all of a
+        round at once, as a node needs a commit of its index for them, which holds up its clients."""
         if self.paused:
-            return 0
+            return
         segments = list(islice((segment for segment in self._trims if segment not in self._running), TRIMS_PER_ROUND))
-        trimmed, until = 0, self._clock.monotonic() + TRIMS_S
+        until, epoch = self._clock.monotonic() + TRIMS_S, self._inventory.topology.epoch
+        ready: list[_Trim] = []
 
-        async def one(segment: bytes) -> None:
-            nonlocal trimmed
+        async def prepare(segment: bytes) -> None:
             if self._clock.monotonic() > until:
                 return
             del self._trims[segment]
-            found = self._plan(segment)
-            if found is None:
+            if (found := self._plan(segment)) is None:
                 return
             plan, job = found
-            epoch = self._inventory.topology.epoch
-            for trim in plan.trim:
-                try:
-                    done = await self._rebuilder.trim(
-                        job, trim, epoch, lambda: may_act() and self._inventory.topology.epoch == epoch
-                    )
-                except ObjstoreError as error:
-                    self._fail(segment, str(error), "rebalance")
-                    return
-                if done:
-                    trimmed += 1
-                    fragment = job.fragment(trim.shard).pack()
-                    self._inventory.holdings.note_deleted(trim.extra, job.partition, fragment)
+            try:
+                for trim in plan.trim:
+                    ready.append((segment, job, trim, await self._rebuilder.prepare_trim(job, trim, epoch)))
+            except ObjstoreError as error:
+                self._fail(segment, str(error), "rebalance")
 
-        await in_parallel(self._settings.jobs, segments, one)
-        return trimmed
+        async def finish(one: _Trim) -> None:
+            segment, job, trim, delete = one
+            if not may_act() or self._inventory.topology.epoch != epoch:
+                self._trims[segment] = None
+                return
+            try:
+                await delete()
+            except ObjstoreError as error:
+                self._fail(segment, str(error), "rebalance")
+            else:
+                self._inventory.holdings.note_deleted(trim.extra, job.partition, job.fragment(trim.shard).pack())
+
+        await in_parallel(self._settings.jobs, segments, prepare)
+        await in_parallel(len(ready), ready, finish)
 
 
 def _why_not(plan: SegmentPlan) -> Parked | None:

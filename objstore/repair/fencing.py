@@ -1,5 +1,5 @@
 """Fencing the old owners of metadata in a transition, and finding the partitions in which they have nothing to hand on,
-or very much.
+or very much; and having them shed it afterwards.
 
 A bucket lies in 16 partitions, so with few buckets most are blank. To sync one would take a message to each owner, and
 change nothing.
@@ -16,7 +16,7 @@ from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.register.quorum import has_majority
 from objstore.repair import comparing
-from objstore.wire.messages import Ok, RegBlank, RegBlanks, RegDigested, RegDigests, RegFence
+from objstore.wire.messages import Ok, RegBlank, RegBlanks, RegDigested, RegDigests, RegFence, RegLeft, RegShed
 
 log = logging.getLogger(__name__)
 
@@ -67,6 +67,19 @@ async def large_ones(calls: Calls, owners: Mapping[int, Sequence[NodeId]]) -> se
 
     await in_parallel(WIDTH, wanted, one)
     return found
+
+
+async def shed(calls: Calls, node: NodeId, partitions: list[int], tag: int) -> int:
+    """One step, of partitions that the node does not own under that tag. Returns how many registers are left; 0 also
+    where it does not answer, as they only take room."""
+    if not calls.is_up(node):
+        return 0
+    try:
+        left, _ = await ask(calls, node, RegShed(partitions, tag), RegLeft, timeout_s=TIMEOUT_S)
+    except ObjstoreError as error:
+        log.info("transition: node %s may still hold registers of others: %s", node, error)
+        return 0
+    return left.registers
 
 
 def is_blank(partition: int, owners: Sequence[NodeId], fenced: Fenced) -> bool:

@@ -75,7 +75,7 @@ def listening(nodes: Collection[NodeId], *listeners: Callable[[NodeId], Awaitabl
 class FollowedRegisters:
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
-        self._heard: dict[NodeId, list[bytes]] = {}  # not among the changed yet
+        self._heard: list[bytes] = []  # not among the changed yet
         self._heard_to: dict[NodeId, int] = {}
         self._marks: dict[NodeId, int] = {}  # up to which all is among the changed
         self._changed: dict[int, dict[bytes, bool]] = {}  # by partition: keys, and whether they were read in vain
@@ -91,16 +91,11 @@ class FollowedRegisters:
                 self._heard_to[node] = now
 
         await in_parallel(WIDTH, stats, one)
-        heard, self._heard, self._marks = self._heard, {}, dict(self._heard_to)
-        taken: set[bytes] = set()  # each is told by several
-        for node, keys in heard.items():
-            for count, key in enumerate([key for key in keys if key not in taken], 1):
-                partition = topology.partition_of_register(RegisterKey.unpack(key))
-                if node in topology.meta_view(partition).sets[0]:  # else it is being given all that is known already
-                    self._changed.setdefault(partition, {})[key] = False
-                    taken.add(key)
-                if not count % SORTED_AT_ONCE:
-                    await asyncio.sleep(0)
+        heard, self._heard, self._marks = self._heard, [], dict(self._heard_to)
+        for count, key in enumerate(dict.fromkeys(heard), 1):  # each is told by several
+            self._changed.setdefault(topology.partition_of_register(RegisterKey.unpack(key)), {})[key] = False
+            if not count % SORTED_AT_ONCE:
+                await asyncio.sleep(0)
 
     async def listen(self, node: NodeId) -> None:
         """The next `hear` has what it tells."""
@@ -117,7 +112,7 @@ class FollowedRegisters:
             return True
         if reply.keys is not None and self._heard_to[node] == mark:  # else a later answer has had them
             self._heard_to[node] = mark + len(reply.keys)
-            self._heard.setdefault(node, []).extend(reply.keys)
+            self._heard += reply.keys
         return reply.keys is not None
 
     def behind(self) -> list[int]:

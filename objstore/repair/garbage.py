@@ -18,9 +18,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from heapq import nsmallest
 from typing import TypeAlias
 
 import msgspec
@@ -38,6 +38,7 @@ from objstore.model.records import Attempt, KeyState, Moves, RegisterKey, Space
 from objstore.model.survey import Returning
 from objstore.ports import Clock
 from objstore.register.change import Change, Outcome, body_of
+from objstore.repair.comparing import in_turns
 from objstore.repair.deletion import Deletion
 from objstore.repair.endings import Endings
 from objstore.repair.inventory import Inventory
@@ -53,6 +54,7 @@ WIDTH = 32  # many at a time cost a third less: nodes commit them together
 PER_ROUND = 512  # registers or orphans in one round
 PER_ROUND_MIN = 32
 ROUNDS = 60  # of a second each, over which what is due at once is spread
+SWEPT_PER_ROUND = 4000  # registers with garbage that are looked at, on average: some 15 ms
 DRAINED_AGE_S = 600.0  # orphans of which a drained node has a fragment: it is waited for to be empty
 RETIRED_MAX = 256  # a register that names more lets go of what is deleted on some nodes; the rest become orphans
 
@@ -63,12 +65,9 @@ def round_of(waiting: int, *, hurry: bool) -> int:
     return PER_ROUND if hurry else min(PER_ROUND, max(PER_ROUND_MIN, waiting // ROUNDS))
 
 
-def next_round(due: Sequence[bytes], last: bytes, *, hurry: bool = False) -> list[bytes]:
-    """Registers to collect after `last`, in the order of their keys and round again: those that cannot go now, as a
-    node is away, hold up no others."""
-    count = round_of(len(due), hurry=hurry)
-    behind = nsmallest(count, [key for key in due if key > last])
-    return behind + nsmallest(count - len(behind), [key for key in due if key <= last])
+def next_round(waiting: OrderedDict[bytes, None], *, hurry: bool = False) -> list[bytes]:
+    """Takes the first. Those that cannot go now, as a node is away, are found again later, and hold up no others."""
+    return [waiting.popitem(last=False)[0] for _ in range(min(len(waiting), round_of(len(waiting), hurry=hurry)))]
 
 
 class Garbage:
@@ -89,7 +88,8 @@ class Garbage:
         self._endings = Endings(registers, inventory, self._deletion, clock, settings)
         self._slow_at: float | None = None
         self._late: list[tuple[Collect, list[bytes]]] = []  # what the last slow look has found, and is still to go
-        self._last = b""  # register of the last round
+        self._waiting: OrderedDict[bytes, None] = OrderedDict()  # registers that were found due
+        self._rounds_to_sweep = 0
         self._undecided: dict[bytes, float] = {}  # registers whose attempts are looked at again later
         self.returning = Returning()
 
@@ -97,19 +97,28 @@ class Garbage:
     def tripped(self) -> bool:
         return self._deletion.tripped
 
-    def weigh(self) -> None:
-        """How much is on its way back. What is gone from every node that answers does not count: only its entry waits
-        for the others."""
-        waits = [
-            retired
-            for record in self._inventory.garbage.values()
-            for retired in record.retired
-            if not self._deletion.begun(retired.blob.id)
-        ]
-        last_ms = max((retired.at_ms for retired in waits), default=0)
+    async def sweep(self) -> None:
+        """Before each round: find what is due, and how much is on its way back. What is gone from every node that
+        answers does not count: only its entry waits for the others. The more there is the rarer that is done, or to
+        collect a million would take a million looks at each."""
+        if self._rounds_to_sweep:
+            self._rounds_to_sweep -= 1
+            return
+        self._rounds_to_sweep = len(self._inventory.garbage) // SWEPT_PER_ROUND
+        size = last_ms = 0
+        now, horizon = self._clock.monotonic(), self._ms_ago(self._settings.garbage_delay_s)
+        async for keys in in_turns(list(self._inventory.garbage)):
+            for key in keys:
+                if (record := self._inventory.garbage.get(key)) is None:
+                    continue
+                if key not in self._waiting and self._is_due(key, horizon, now):
+                    self._waiting[key] = None
+                for retired in record.retired:
+                    if not self._deletion.begun(retired.blob.id):
+                        size, last_ms = size + retired.blob.size, max(last_ms, retired.at_ms)
         recovering = self._inventory.topology.map.recovering
         until_ms = 0 if recovering else last_ms + round(1000 * self._settings.garbage_delay_s)
-        self.returning = Returning(sum(retired.blob.size for retired in waits), until_ms) if waits else Returning()
+        self.returning = Returning(size, until_ms) if last_ms else Returning()
 
     async def collect(self, may_act: Callable[[], bool], *, hurry: bool = False) -> None:
         """One round; bounded. Call it only when the inventory is complete. hurry: nodes are full."""
@@ -117,7 +126,6 @@ class Garbage:
             return
         now = self._clock.monotonic()
         horizon = self._ms_ago(self._settings.garbage_delay_s)
-        due = [key for key, record in self._inventory.garbage.items() if self._is_due(key, record, horizon, now)]
 
         async def one(key: bytes) -> None:
             if key[16] == Space.PART:
@@ -125,8 +133,7 @@ class Garbage:
             else:
                 await self._collect_object(RegisterKey.unpack(key), horizon)
 
-        if turn := next_round(due, self._last, hurry=hurry):
-            self._last = turn[-1]
+        turn = [key for key in next_round(self._waiting, hurry=hurry) if self._is_due(key, horizon, now)]
         await self._each(turn, one, may_act)
         if self._slow_at is None:
             self._slow_at = now  # a new leader has other things to do first
@@ -171,7 +178,9 @@ class Garbage:
     def _ms_ago(self, seconds: float) -> int:
         return self._clock.wall_ms() - int(seconds * 1000)
 
-    def _is_due(self, key: bytes, record: Record, horizon: int, now: float) -> bool:
+    def _is_due(self, key: bytes, horizon: int, now: float) -> bool:
+        if (record := self._inventory.garbage.get(key)) is None:
+            return False
         if record.ended or any(retired.at_ms <= horizon for retired in record.retired):
             return True
         attempted = any(uuid7_ms(attempt.id) <= horizon for attempt in record.attempts)

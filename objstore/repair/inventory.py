@@ -360,9 +360,11 @@ class Inventory:
 
     def needed_on(self, node: NodeId) -> int:
         """Fragments on a node that a register refers to, or may yet: all but those of blobs that were retired."""
-        retired = {one.blob.id for record in self.garbage.values() for one in record.retired}
-        blobs = [BlobId(fragment[:16]) for fragment in self.holdings.all_on(node)]
-        return sum(blob in self._blobs or blob not in retired for blob in blobs)
+        retired = {one.blob.id: one.blob for record in self.garbage.values() for one in record.retired}
+        segments = [segment for id, ref in retired.items() if id not in self._blobs for segment in segments_of(ref)]
+        number = self._number(node)
+        unneeded = sum([copy % _NODES == number for segment in segments for copy in self._copies.get(segment, ())])
+        return self.holdings.count(node) - unneeded
 
     def missing_on(self, node: NodeId) -> int:
         return self.tally.missing_on(self._numbers.get(node, -1))

@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 
 STATS_TIMEOUT_S = 1.0
 WIDTH = 16  # calls in flight
-JUDGED_AT_ONCE = 200  # between two turns of the event loop: a few ms
+JUDGED_AT_ONCE = 1000  # between two turns of the event loop; with fewer, jobs and transitions leave the survey no time
 LOADED_AT_ONCE = 100  # registers, for the same reason; up to WIDTH partitions are loaded side by side
 LARGE_AT_ONCE = 2
 BACKLOGS_AT_ONCE = 4

@@ -238,7 +238,8 @@ class Term:
         self._held_up = ""
         if not now.map.recovering and self._clock.monotonic() - self._forgot_at >= FORGET_S:
             self._forgot_at = self._clock.monotonic()
-            await self._transition.forget(now.map)
+            if await self._transition.forget(now.map):
+                self._forgot_at, seen = float("-inf"), None  # the next step soon, but clients have a turn between
             await release_journals(self._office.peers, now.map, leases)
         if seen is not None and plan is None and all(one.status is Status.UP for one in self._health.values()):
             self._rest = _Rest(seen, leases, self._clock.monotonic() + FRESH_S)
@@ -350,7 +351,7 @@ class Term:
         while True:
             try:
                 if self._picture is not None:
-                    self._garbage.weigh()
+                    await self._garbage.sweep()
                     await self._tend()
             except ObjstoreError as error:
                 log.warning("metadata repair and garbage collection wait: %s", error)

@@ -23,17 +23,16 @@ from objstore.model.ids import NodeId
 from objstore.placement.topology import MetaView, Topology
 from objstore.ports import Clock
 from objstore.register.acceptor import NONE
-from objstore.register.forgetting import Forgetting, Tombstone, forgettable
-from objstore.repair.comparing import differing, in_turns
+from objstore.register.forgetting import Candidates, Forgetting, Tombstone
+from objstore.repair.comparing import LARGE, differing, in_turns
 from objstore.repair.inventory import Inventory
 from objstore.repair.reading import look_at
 from objstore.wire.messages import Ok, RegForget
 
 log = logging.getLogger(__name__)
 
-PARTITIONS_MAX = 8  # looked at in one round
-REGISTERS_MAX = 4 * limits.SCAN_RECORDS_MAX  # forgotten in one round, per partition
-AGAIN_S = 60.0  # until a partition is looked at again, unless there is more to do at once,
+PARTITIONS_MAX = 8  # looked at in one round, or one that is large
+AGAIN_S = 60.0  # until a partition is looked at again,
 REGISTERS_PER_S = 25  # ... or as long as this takes for its other registers: a look reads all of them on every owner
 
 
@@ -49,21 +48,21 @@ class Tombstones:
     async def collect(self, topology: Topology, may_act: Callable[[], bool]) -> None:
         """Some partitions, those that are due for longest first: there are more than get a turn within AGAIN_S."""
         now = self._clock.monotonic()
-        looked = 0
+        looked = registers = 0
         for partition, tombstones in sorted(self._inventory.tombstones.items(), key=self._due_at):
             if not tombstones or now < self._due.get(partition, now):
                 continue
-            if looked == PARTITIONS_MAX or not may_act():
+            if looked == PARTITIONS_MAX or registers > LARGE or not may_act():
                 return
             wait_s = self._age_s - self._oldest_age_s(tombstones.values())
             if wait_s <= 0:
-                looked += 1
-                wait_s = min(AGAIN_S, self._age_s)
-                view, others = topology.meta_view(partition), len(self._inventory.records[partition]) - len(tombstones)
+                view, count = topology.meta_view(partition), len(self._inventory.records[partition])
+                looked, registers, wait_s = looked + 1, registers + count, min(AGAIN_S, self._age_s)
                 try:
                     if len(view.sets) == 1:
-                        has_more = await self._collect(view, partition, dict(tombstones))
-                        wait_s = 0.0 if has_more else max(wait_s, others / REGISTERS_PER_S)
+                        others, young = count - len(tombstones), len(tombstones)
+                        young -= await self._collect(view, partition, dict(tombstones))
+                        wait_s = max(wait_s, others / REGISTERS_PER_S, min(young / REGISTERS_PER_S, self._age_s))
                 except ObjstoreError as error:
                     log.info("deleted keys of partition %d are kept for now: %s", partition, error)
             self._due[partition] = now + wait_s
@@ -75,19 +74,19 @@ class Tombstones:
         oldest = min(one.floor for one in tombstones)
         return (self._clock.wall_ms() - (Ballot.unpack(oldest).time >> 16)) / 1000
 
-    async def _collect(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone]) -> bool:
-        """True if there is more to do at once."""
+    async def _collect(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone]) -> int:
+        """Returns how many. One look serves for all: what every owner held alike none has in an older state later."""
         owners = view.sets[0]
         found = await self._plan(view, partition, tombstones)
         if found is None:
-            return False
+            return 0
         await self._tell(owners, RegForget(partition, view.tag, found.floor))
         for first in range(0, len(found.registers), limits.SCAN_RECORDS_MAX):
             page = found.registers[first : first + limits.SCAN_RECORDS_MAX]
             keys, ballots = [key for key, _ in page], b"".join(ballot for _, ballot in page)
             await self._tell(owners, RegForget(partition, view.tag, found.floor, keys, ballots))
         self.forgotten += len(found.registers)
-        return len(found.registers) == REGISTERS_MAX
+        return len(found.registers)
 
     async def _plan(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone]) -> Forgetting | None:
         looks = []
@@ -99,9 +98,11 @@ class Tombstones:
         keys = await differing([look.ballots for look in looks]) | tombstones.keys()  # others are alive on all owners
         async for some in in_turns(looks[0].ballots.items()):
             keys.update([key for key, (accepted, _) in some if accepted == NONE])
-        looks = [one._replace(ballots={key: one.ballots[key] for key in keys if key in one.ballots}) for one in looks]
         horizon_ms = max(0, self._clock.wall_ms() - int(self._age_s * 1000))
-        return forgettable(looks, tombstones, before=Ballot(horizon_ms << 16, 0).pack(), limit=REGISTERS_MAX)
+        candidates = Candidates(looks, tombstones, before=Ballot(horizon_ms << 16, 0).pack())
+        async for some_keys in in_turns(sorted(keys)):
+            candidates.weigh(some_keys)
+        return candidates.chosen()
 
     async def _tell(self, owners: Sequence[NodeId], request: RegForget) -> None:
         """Returns when every owner has done it; raises when one has not, after all were asked."""

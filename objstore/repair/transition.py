@@ -29,6 +29,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from operator import itemgetter
 
@@ -46,14 +47,12 @@ from objstore.register.forgetting import Look
 from objstore.register.quorum import has_majority
 from objstore.repair.comparing import differing, in_turns
 from objstore.repair.controller import room_for_out
-from objstore.repair.fencing import fence, is_blank, large_ones
+from objstore.repair.fencing import fence, is_blank, large_ones, shed
 from objstore.repair.ports import Settle
 from objstore.repair.reading import Whole, installing, look_at, pull_whole
 from objstore.wire.messages import (
     Ok,
     RecDone,
-    RegDigested,
-    RegDigests,
     RegDrop,
     RegForget,
     RegRefused,
@@ -181,6 +180,8 @@ class Transition:
         silent: list[NodeId] = []
 
         async def drop(node: NodeId) -> None:
+            while await shed(self._calls, node, newcomers[node], 2 * planned.current.epoch):
+                pass
             try:
                 request = RegDrop(newcomers[node], _joint_tag(planned))
                 timeout_s = DROP_TIMEOUT_S if self._calls.is_up(node) else limits.CONNECT_TIMEOUT_S
@@ -243,29 +244,19 @@ class Transition:
         done = msgspec.structs.replace(now.map, nodes=members, current=view, next=None, synced=b"", leaving=())
         return await self._put(now, done)
 
-    async def forget(self, cluster_map: ClusterMap) -> None:
-        """Former owners drop what they still hold. Best effort; only where the map has no `next`."""
+    async def forget(self, cluster_map: ClusterMap) -> bool:
+        """Former owners shed some of what they still hold; only where the map has no `next`. True: there is more."""
         assert cluster_map.next is None
-        topology = self._topology_of(cluster_map)
-        owned: dict[NodeId, set[int]] = {node: set() for node in topology.node_ids}
-        for partition in range(cluster_map.partitions):
-            for node in topology.meta_owners(partition, cluster_map.current):
-                owned.setdefault(node, set()).add(partition)
+        topology, view = self._topology_of(cluster_map), cluster_map.current
+        owners = [topology.meta_owners(partition, view) for partition in range(cluster_map.partitions)]
+        left: list[int] = []
 
         async def one(node: NodeId) -> None:
-            foreign = [p for p in range(cluster_map.partitions) if p not in owned[node]]
-            try:
-                found, _ = await ask(
-                    self._calls, node, RegDigests(foreign), RegDigested, timeout_s=limits.RPC_TIMEOUT_S
-                )
-                held = [p for p, count in zip(foreign, found.counts, strict=True) if count]
-                if held:
-                    request = RegDrop(held, 2 * cluster_map.current.epoch)
-                    await ask(self._calls, node, request, Ok, timeout_s=DROP_TIMEOUT_S)
-            except ObjstoreError as error:
-                log.info("transition: node %s still holds registers of others: %s", node, error)
+            foreign = [partition for partition, some in enumerate(owners) if node not in some]
+            left.append(await shed(self._calls, node, foreign, 2 * view.epoch))
 
-        await in_parallel(WIDTH, [node for node in topology.node_ids if self._calls.is_up(node)], one)
+        await in_parallel(WIDTH, topology.node_ids, one)
+        return any(left)
 
     # --- sync of one partition ---
 
@@ -364,13 +355,13 @@ class Transition:
             await asyncio.sleep(0)
             held = sorted([key for key, (accepted, _) in sources[source].ballots.items() if accepted != _ZERO])
             async for page in pull_whole(self._calls, source, partition, held, keys):
-                for node, wanted in lacking.items():
-                    chosen = [one for one in page if one.key in wanted]
-                    if chosen and self._calls.is_up(node):
-                        await self._install(partition, tag, node, chosen)
+                await in_parallel(WIDTH, lacking, partial(self._install, partition, tag, page, lacking))
 
-    async def _install(self, partition: int, tag: int, node: NodeId, records: Sequence[Whole]) -> None:
+    async def _install(self, partition: int, tag: int, page: Sequence[Whole], lacking: Keys, node: NodeId) -> None:
         """Best effort: whether it arrived is seen by looking again."""
+        records = [one for one in page if one.key in lacking[node]]
+        if not records or not self._calls.is_up(node):
+            return
         request, data = installing(partition, tag, records)
         try:
             await ask(self._calls, node, request, Ok, data, timeout_s=limits.RPC_TIMEOUT_S)

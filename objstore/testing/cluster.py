@@ -21,7 +21,7 @@ from typing import Any
 
 from objstore.admin import text
 from objstore.admin.collect import observe
-from objstore.admin.snapshot import build
+from objstore.admin.snapshot import Observation, build
 from objstore.admin.status import Status
 from objstore.local import members
 from objstore.local.folder import Folder, MemberState, State
@@ -224,8 +224,14 @@ class LocalCluster:
     # --- how it is ---
 
     def status(self) -> Status:
-        state = self._state
-        return build(observe(state.coordinator, state.cluster_secret, local=True))
+        return build(self._observe())
+
+    def shard_bytes(self) -> int:
+        """Of the fragments on all nodes that run, as their last heartbeats said."""
+        return sum(lease.used_bytes for lease in self._observe().nodes)
+
+    def _observe(self) -> Observation:
+        return observe(self._state.coordinator, self._state.cluster_secret, local=True)
 
     def wait_healthy(self, timeout: float = 60.0) -> Status:
         """Until the verdict is HEALTHY: all nodes up, every object at full redundancy."""

@@ -298,11 +298,23 @@ class RegLooked(Message, frozen=True):
 class RegDrop(Message, frozen=True):
     """Where the fence is below `tag`: raise it, forget all registers of the partition and its floor; else no effect.
 
-    Sent to a node that stopped being an owner, and to one that is about to become one: what an acceptor
-    accepted before it left must never be reported again (INV-6)."""
+    Sent to a node that is about to become an owner: what an acceptor accepted before it left must never be reported
+    again (INV-6). All its commits wait meanwhile, so what is large is shed before."""
 
     partitions: Annotated[list[Partition], Meta(max_length=1 << limits.PARTITION_BITS_MAX)]
     tag: Count
+
+
+class RegShed(Message, frozen=True):
+    """Under `tag` the node owns none of these partitions: of those that it still holds it forgets a few thousand
+    registers, behind a fence at `tag`; with the last of a partition its floor. No effect where the fence is higher."""
+
+    partitions: Annotated[list[Partition], Meta(max_length=1 << limits.PARTITION_BITS_MAX)]
+    tag: Count
+
+
+class RegLeft(Message, frozen=True):
+    registers: Count  # that are still to be shed
 
 
 class RegForget(Message, frozen=True):
@@ -369,6 +381,7 @@ RegisterRequest: TypeAlias = (
     | RegDigests
     | RegLook
     | RegDrop
+    | RegShed
     | RegForget
     | RecPull
     | RecDone
@@ -388,5 +401,6 @@ RegisterReply: TypeAlias = (
     | RegPulled
     | RegDigested
     | RegLooked
+    | RegLeft
     | RecPulled
 )

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import rivals, targets
+from bench import rivals, scale, targets
 
 SHORT = ["--seconds", "1", "--rounds", "1"]
 
@@ -34,6 +34,14 @@ def test_a_row_is_measured_on_each_server(capsys: pytest.CaptureFixture[str]) ->
     assert rivals.main([*SHORT, "--servers", "objstore,uncached", "--only", "get 1MiB"]) == 0
     head, row, *_ = capsys.readouterr().out.splitlines()
     assert head.split()[-2:] == ["objstore", "uncached"] and row.startswith("get 1MiB") and row.count("(") == 2
+
+
+@pytest.mark.long
+def test_a_bucket_goes_through_deaths_and_deletes_and_no_request_fails(capsys: pytest.CaptureFixture[str]) -> None:
+    """So many that former owners shed them in several steps."""
+    assert scale.main(["--small", "35000", "--sharded", "1000", "--json"]) == 0
+    rates = [one["value"] for one in json.loads(capsys.readouterr().out)["figures"] if one["unit"] == "op/s"]
+    assert len(rates) == 4 and all(rates)
 
 
 def test_a_rival_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from objstore.model.clock import Ballot
 from objstore.model.ids import NodeId
 from objstore.model.records import register_of
-from objstore.register.forgetting import Forgetting, Look, Tombstone, forgettable, tombstone
+from objstore.register.forgetting import Candidates, Forgetting, Look, Tombstone, tombstone
 from objstore.wire.messages import Reply
 from tests.sim.register_model import KEY, Held
 
@@ -67,7 +67,9 @@ class Collector:
             dead = tombstone(bytes(held.state.accepted), register_of(held.value.state))
             if dead is not None and not held.value.listing:
                 empty[KEY] = max(empty.get(KEY, dead), dead, key=lambda one: one.ballot)
-        return forgettable(looks, empty, before=_ALL, limit=1)
+        candidates = Candidates(looks, empty, before=_ALL)
+        candidates.weigh([KEY])
+        return candidates.chosen()
 
     def _tell(
         self, owners: tuple[NodeId, ...], tag: int, floor: Ballot, ballot: Ballot | None

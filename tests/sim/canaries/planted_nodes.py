@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.sim.canaries.canary import Canary, Edit
 
 REGISTERS = "objstore.node.registers"
+FENCES = "objstore.node.fences"
 LISTS = "objstore.node.register_lists"
 FRAGMENTS = "objstore.node.fragments"
 FRAGMENT_ROWS = "objstore.node.fragment_rows"
@@ -167,7 +168,7 @@ CANARIES = (
     Canary(
         "memory outlives a drop",
         REGISTERS,
-        (Edit("self._recent.clear()", "pass"),),
+        (Edit("self._recent.clear()\n                    self.totals.drop(", "self.totals.drop("),),
         "pytest tests/unit/node/test_recent.py",
         "INV-6: a register that was used lately is told although its partition was given up",
         limit=1,
@@ -187,13 +188,8 @@ CANARIES = (
     ),
     Canary(
         "no fence",
-        REGISTERS,
-        (
-            Edit(
-                "            self._fences[partition] = tag\n            self._fencing[partition] =",
-                "            self._fencing[partition] =",
-            ),
-        ),
+        FENCES,
+        (Edit("            self.note(partition, tag)\n", ""),),
         "ambush split",
         "a fence is written, but until its next start the node goes on to serve the old layout",
         limit=300,
@@ -202,7 +198,7 @@ CANARIES = (
     Canary(
         "fence not durable",
         REGISTERS,
-        (Edit("self._fences[partition] = tag\n        self._absent.recover(", "pass\n        self._absent.recover("),),
+        (Edit("        self._fences.recover()\n", ""),),
         "pytest tests/unit/node/test_crash_points.py",
         "a node forgets its fences at its next start",
     ),

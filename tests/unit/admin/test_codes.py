@@ -17,7 +17,7 @@ from objstore.cli.health import render, runbook
 from objstore.cli.main import COMMANDS
 from objstore.model.cluster import ErasureCode, NodeLease
 from objstore.model.scrubbing import ScrubReport
-from objstore.model.survey import RepairProgress, TargetReport
+from objstore.model.survey import METADATA_MOVE, RepairProgress, TargetReport
 from objstore.model.usage import UsageHead
 from tests.meta.source import ROOT, modules
 from tests.unit.admin.test_snapshot import HEALTHY, NOT_HEALTHY, NOW, changed, codes, lease, with_map, with_survey
@@ -154,6 +154,7 @@ def test_repair_that_gets_something_done_is_not_stalled() -> None:
         {"started_ms": NOW - snapshot.STALLED_MS},
         {"state": "waiting"},
         {"done": 5},
+        {"reason": f"{METADATA_MOVE} 3: 1010 of 1024 partitions"},
     ):
         assert "REPAIR_STALLED" not in codes(build(with_survey(repair=msgspec.structs.replace(BUSY, **more)))), more
 

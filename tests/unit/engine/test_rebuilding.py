@@ -141,6 +141,11 @@ def flip(node: NodeId) -> Tamper:
     return tamper
 
 
+async def trimming(rebuilder: Rebuilder, job: Job, trimmed: Trimmed, epoch: int) -> None:
+    delete = await rebuilder.prepare_trim(job, trimmed, epoch)
+    await delete()
+
+
 def test_a_source_with_wrong_bytes_is_left_out_and_asked_to_look_at_its_disk() -> None:
     async def main() -> None:
         async with MappedCluster(32) as sim:
@@ -200,7 +205,7 @@ def test_a_corrupt_source_is_never_moved() -> None:
     run(main, 35)
 
 
-def test_a_trim_needs_the_copy_at_home_to_read_well_and_the_layout_to_be_the_same() -> None:
+def test_a_trim_needs_the_copy_at_home_to_read_well() -> None:
     async def main() -> None:
         async with MappedCluster(36) as sim:
             bench = Bench(sim)
@@ -208,14 +213,14 @@ def test_a_trim_needs_the_copy_at_home_to_read_well_and_the_layout_to_be_the_sam
             home = bench.owners[4]
             await bench.executor.run(bench.job(move=(Moved(4, home, bench.other),)))
             trim = Trimmed(4, home, bench.other)
-            assert not await bench.executor.trim(bench.job(), trim, 7, lambda: False)
+            await bench.executor.prepare_trim(bench.job(), trim, 7)
             await bench.envelope(bench.other, 4)
             await bench.delete(home, 4)
             with pytest.raises(ObjstoreError):
-                await bench.executor.trim(bench.job(), trim, 7, lambda: True)
+                await trimming(bench.executor, bench.job(), trim, 7)
             await bench.envelope(bench.other, 4)  # the last copy is still there
             await bench.executor.run(bench.job(4, rebuild=(Placed(4, home),)))
-            assert await bench.executor.trim(bench.job(), trim, 7, lambda: True)
+            await trimming(bench.executor, bench.job(), trim, 7)
             with pytest.raises(NotFound):
                 await bench.envelope(bench.other, 4)
 
@@ -235,12 +240,12 @@ def test_a_trim_that_was_sent_under_an_older_layout_spares_what_has_become_the_l
             before = await bench.envelope(home, 4)
             paused, go_on = asyncio.Event(), asyncio.Event()
             late = asyncio.ensure_future(
-                Rebuilder(Late(bench.calls, paused, go_on), dirty).trim(
-                    bench.job(), Trimmed(4, home, bench.other), 7, lambda: True
+                trimming(
+                    Rebuilder(Late(bench.calls, paused, go_on), dirty), bench.job(), Trimmed(4, home, bench.other), 7
                 )
             )
             await paused.wait()
-            assert await bench.executor.trim(bench.job(), Trimmed(4, bench.other, home), 8, lambda: True)
+            await trimming(bench.executor, bench.job(), Trimmed(4, bench.other, home), 8)
             if restarted:
                 machine = machine_of(sim, bench.other)
                 sim.kill(machine, power=True)

@@ -9,6 +9,7 @@ from objstore.model.records import RegisterKey, Space
 from objstore.node.service import NodeService
 from objstore.ports import Later
 from objstore.wire.messages import (
+    Ok,
     RegAccept,
     RegChanged,
     RegChanges,
@@ -20,6 +21,7 @@ from objstore.wire.messages import (
     RegState,
 )
 from tests.unit.node.rig import BUCKET, Rig, ask, ballot, with_node
+from tests.unit.node.test_registers import installing
 
 P, TAG = 3, 4
 KEY = RegisterKey(BucketId(BUCKET), Space.OBJECT, b"a").pack()
@@ -87,6 +89,21 @@ def test_who_refuses_a_layout_vouches_for_nothing_read_under_it(
         mark = (await read(node)).mark
         await ask(node, fencing)
         assert await changed(node, mark) is None
+
+    with_node(check)
+
+
+def test_what_is_installed_ends_all_copies_and_crowds_no_change_out_of_the_hints() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        await ask(node, accept(1))
+        mark = (await read(node)).mark
+        await ask(node, accept(2))
+        for page in range(9):
+            names = [b"%d %d" % (page, number) for number in range(1000)]
+            assert await ask(node, *installing(names, [5] * 1000, [b""] * 1000, TAG)) == Ok()
+        assert await changed(node, mark) is None
+        hinted = await ask(node, RegChanges(mark, hints=True))
+        assert isinstance(hinted, RegChanged) and set(hinted.keys or ()) == {KEY}
 
     with_node(check)
 

@@ -14,7 +14,7 @@ from objstore.model import limits
 from objstore.model.clock import ZERO
 from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, RegisterKey, Space, encode
-from objstore.node import register_rows
+from objstore.node import register_rows, registers
 from objstore.node.pace import Pace
 from objstore.node.service import NodeService
 from objstore.ports import Later
@@ -32,6 +32,7 @@ from objstore.wire.messages import (
     RegPrepare,
     RegScan,
     RegScanned,
+    RegShed,
 )
 from tests.unit.node.rig import BUCKET, Rig, ask, ballot, level, with_node
 from tests.unit.node.test_registers import P, accept, accepting, digest, key, pull, scan
@@ -142,7 +143,7 @@ def test_nobody_vouches_for_the_whole_while_a_read_may_show_more_than_was_settle
     with_node(check)
 
 
-@pytest.mark.parametrize("when", ["before", "while", "after", "dropped"])
+@pytest.mark.parametrize("when", ["before", "while", "after", "dropped", "shed"])
 def test_the_whole_is_told_beside_a_page_only_if_the_rows_were_just_that(when: str, monkeypatch: Any) -> None:
     """A register that is written meanwhile may be in the page and not in the digest, or the other way round."""
 
@@ -159,8 +160,9 @@ def test_the_whole_is_told_beside_a_page_only_if_the_rows_were_just_that(when: s
                 await level(node)
             if when == "while":
                 waiting.append(node.begin(accepting(b"b", 2), b""))
-            if when == "dropped":
-                waiting.append(asyncio.create_task(ask(node, RegDrop([P], 1))))
+            if when in ("dropped", "shed"):
+                monkeypatch.setattr(registers, "SHED_REGISTERS_MAX", 0)  # so it is not the last step
+                waiting.append(asyncio.create_task(ask(node, RegShed([P], 1) if when == "shed" else RegDrop([P], 1))))
                 await asyncio.sleep(0)
             found = await listed(*args)
             if when == "after":
@@ -173,7 +175,7 @@ def test_the_whole_is_told_beside_a_page_only_if_the_rows_were_just_that(when: s
         assert page.names == ([b"a", b"b"] if when == "before" else [b"a"])
         monkeypatch.undo()
         for one in waiting:
-            await (one if when == "dropped" else one.done)
+            await (one if when in ("dropped", "shed") else one.done)
         (quiet,) = await pages(node, 9, PageAsk(P, 1, b"", True))
         assert quiet.whole == await whole_of(node, P, 1)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 
 from objstore.model.clock import ZERO, Ballot
@@ -10,7 +12,7 @@ from objstore.model.records import ABSENT, OpRecord, Register, Value, decode, en
 from objstore.register import acceptor
 from objstore.register.acceptor import EMPTY, AcceptorState
 from objstore.register.change import Decision, Outcome, apply, body_of
-from objstore.register.forgetting import Forgetting, Look, Tombstone, forgettable, tombstone
+from objstore.register.forgetting import Candidates, Forgetting, Look, Tombstone, tombstone
 from objstore.register.proposer import Done, ReadRound, Retry, Target, WriteRound
 from objstore.wire.messages import RegAccept, RegAccepted, RegState
 
@@ -158,9 +160,16 @@ def look(held: dict[bytes, tuple[int, int]], floor: int = 0) -> Look:
     return Look({k: (packed(a), packed(p)) for k, (a, p) in held.items()}, 2, packed(floor))
 
 
-def choose(*looks: Look, dead: dict[bytes, int], before: bytes = FAR, limit: int = 10) -> Forgetting | None:
+def forgettable(looks: Sequence[Look], tombstones: dict[bytes, Tombstone], *, before: bytes) -> Forgetting | None:
+    candidates = Candidates(looks, tombstones, before=before)
+    for key in dict.fromkeys(key for look in looks for key in look.ballots):
+        candidates.weigh([key])
+    return candidates.chosen()
+
+
+def choose(*looks: Look, dead: dict[bytes, int], before: bytes = FAR) -> Forgetting | None:
     tombstones = {k: Tombstone(at(t).pack(), at(t).pack()) for k, t in dead.items()}
-    return forgettable(looks, tombstones, before=before, limit=limit)
+    return forgettable(looks, tombstones, before=before)
 
 
 def test_a_tombstone_that_all_hold_goes_and_the_floor_covers_every_promise() -> None:
@@ -207,10 +216,10 @@ def test_what_is_young_by_ballot_or_promise_stays() -> None:
     assert found == Forgetting(at(5).pack(), [(b"old", at(5).pack())])
 
 
-def test_a_round_takes_the_oldest_first_and_no_more_than_its_limit() -> None:
-    looks = [look({b"%d" % i: (10 - i, 10 - i) for i in range(5)})] * 3
-    found = choose(*looks, dead={b"%d" % i: 10 - i for i in range(5)}, limit=2)
-    assert found == Forgetting(at(7).pack(), [(b"4", at(6).pack()), (b"3", at(7).pack())])
+def test_the_floor_is_that_of_the_youngest() -> None:
+    looks = [look({b"%d" % i: (10 - i, 10 - i) for i in range(2)})] * 3
+    found = choose(*looks, dead={b"%d" % i: 10 - i for i in range(2)})
+    assert found == Forgetting(at(10).pack(), [(b"0", at(10).pack()), (b"1", at(9).pack())])
 
 
 def test_the_floor_of_a_tombstone_covers_what_it_remembers_and_the_numbers_that_follow() -> None:
@@ -233,7 +242,5 @@ def test_the_floor_of_a_tombstone_covers_what_it_remembers_and_the_numbers_that_
 def test_the_floor_rises_to_what_a_tombstone_remembers() -> None:
     same = look({b"k": (5, 5)})
     dead = {b"k": Tombstone(at(5).pack(), at(8).pack())}
-    assert forgettable([same] * 3, dead, before=at(8).pack(), limit=10) is None
-    assert forgettable([same] * 3, dead, before=at(9).pack(), limit=10) == Forgetting(
-        at(8).pack(), [(b"k", at(5).pack())]
-    )
+    assert forgettable([same] * 3, dead, before=at(8).pack()) is None
+    assert forgettable([same] * 3, dead, before=at(9).pack()) == Forgetting(at(8).pack(), [(b"k", at(5).pack())])

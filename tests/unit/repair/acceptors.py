@@ -96,11 +96,13 @@ class Acceptors:
             case m.RegDrop():
                 for p in request.partitions:
                     if self.fences.get((node, p), 0) < request.tag:
-                        self.fences[node, p] = request.tag
-                        self.table(node, p).clear()
-                        self.floors.pop((node, p), None)
-                        self.reserved.pop((node, p), None)
+                        self.drop(node, p, request.tag)
                 return m.Ok(), b""
+            case m.RegShed():
+                held = [p for p in request.partitions if self.fences.get((node, p), 0) <= request.tag]
+                for p in [p for p in held if self.written(node, p)]:
+                    self.drop(node, p, request.tag)
+                return m.RegLeft(0), b""
             case m.RegDigests():
                 counts = [len(self.written(node, p)) for p in request.partitions]
                 return m.RegDigested(counts, [0] * len(counts)), b""
@@ -109,6 +111,12 @@ class Acceptors:
             case m.RegBlanks():
                 return m.RegBlank([p for p in request.partitions if self.is_blank((node, p), request.tag)]), b""
         raise AssertionError(request)
+
+    def drop(self, node: NodeId, partition: int, tag: int) -> None:
+        self.fences[node, partition] = tag
+        self.table(node, partition).clear()
+        self.floors.pop((node, partition), None)
+        self.reserved.pop((node, partition), None)
 
     def is_blank(self, at: tuple[NodeId, int], tag: int) -> bool:
         return self.fences.get(at, 0) >= tag and not (self.table(*at) or at in self.floors or at in self.reserved)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_left
+from collections import OrderedDict
+from collections.abc import Iterator
 from dataclasses import replace
 from itertools import count, pairwise
 
@@ -18,7 +19,7 @@ from objstore.model.manifest import BlobRef
 from objstore.model.notification import PUT, Origin
 from objstore.model.survey import RepairControl, encode_control
 from objstore.repair import garbage
-from objstore.repair.deletion import Breaker
+from objstore.repair.deletion import Breaker, Deletion
 from tests.sim.cluster import SimClock
 from tests.sim.loop import run
 from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get
@@ -157,26 +158,26 @@ def test_what_was_replaced_just_now_can_be_read_on_while_something_older_goes() 
 @pytest.mark.parametrize("deleted", [0, 20, 100, 500])
 def test_who_deletes_so_many_in_each_round_does_not_fill_the_disk(deleted: int) -> None:
     names = count()
-    due = [b"%08d" % next(names) for _ in range(5000)]
-    last = b""
+    due = waiting(5000, names)
     for _ in range(10 * garbage.ROUNDS):
-        for last in garbage.next_round(due, last):  # noqa: B020  the next round goes on behind the last
-            del due[bisect_left(due, last)]
-        due.extend(b"%08d" % next(names) for _ in range(deleted))
+        garbage.next_round(due)
+        due |= waiting(deleted, names)
     assert len(due) <= (deleted + 1) * garbage.ROUNDS
-    assert len(garbage.next_round([b"%d" % one for one in range(2000)], b"")) <= 34, "clients want the machine too"
-    assert len(garbage.next_round([b"%d" % one for one in range(2000)], b"", hurry=True)) == garbage.PER_ROUND
+    assert len(garbage.next_round(waiting(2000, names))) <= 34, "clients want the machine too"
+    assert len(garbage.next_round(waiting(2000, names), hurry=True)) == garbage.PER_ROUND
+
+
+def waiting(many: int, names: Iterator[int]) -> OrderedDict[bytes, None]:
+    return OrderedDict.fromkeys(b"%08d" % next(names) for _ in range(many))
 
 
 def test_what_cannot_go_now_holds_up_no_others() -> None:
-    due = [b"%08d" % one for one in range(3000)]
+    due, everything = waiting(3000, count()), waiting(3000, count())
     tried: set[bytes] = set()
-    last = b""
     for _ in range(garbage.ROUNDS + 1):
-        tried.update(turn := garbage.next_round(due, last))
-        last = turn[-1]
-    assert tried == set(due)
-    assert garbage.next_round(due[:3], due[0]) == [due[1], due[2], due[0]], "each once"
+        tried.update(garbage.next_round(due))
+        due |= everything  # a sweep finds them again
+    assert tried == everything.keys()
 
 
 @pytest.mark.parametrize("named", [True, False])
@@ -227,3 +228,25 @@ def test_the_breaker_opens_again_after_an_hour() -> None:
     assert breaker.allows(0.0, 6) and not breaker.allows(1.0, 6) and breaker.allows(2.0, 4)
     assert not breaker.allows(3599.0, 1)
     assert breaker.allows(3600.5, 6) and not breaker.allows(3600.6, 1)
+
+
+def test_much_garbage_is_not_gone_through_for_each_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That took half a second of each round with 100,000 deleted objects, and cost a busy leader its lease."""
+    for name, value in (("SWEPT_PER_ROUND", 4), ("PER_ROUND", 2), ("PER_ROUND_MIN", 2)):
+        monkeypatch.setattr(garbage, name, value)
+    asked, begun = count(), Deletion.begun
+    monkeypatch.setattr(Deletion, "begun", lambda *given: next(asked) >= 0 and begun(*given))
+
+    async def main() -> None:
+        async with MappedCluster(92) as sim:
+            engine, repaired = sim.engines[0], Repaired(sim, IMPATIENT)
+            await engine.create_bucket("b")
+            for number in range(100):
+                await engine.put_object("b", f"k{number}", body(bytes(40_000)), 40_000, {})
+                await engine.delete_object("b", f"k{number}")
+            await repaired.start("r1")
+            await repaired.until(lambda s: s.returning.bytes >= 90 * 40_000)
+            await repaired.until(lambda s: not s.returning.bytes and not any(n.fragments for n in s.nodes.values()))
+            assert next(asked) < 500
+
+    run(main, 92)

@@ -17,7 +17,9 @@ from objstore.model.ids import NodeId
 from objstore.model.manifest import FragmentId
 from objstore.model.records import KeyState, RegisterKey, Space, decode
 from objstore.model.survey import RepairControl, encode_control
+from objstore.node import register_rows, registers
 from objstore.node.service import TABLES
+from objstore.ports import KV, Write
 from objstore.register.change import body_of
 from objstore.repair import term
 from objstore.wire.messages import FragDelete, FragVerify
@@ -419,3 +421,40 @@ def test_whoever_led_once_leads_again_though_its_calls_run_out_of_time() -> None
             assert run is not None and run.cancelling() == 0
 
     run(main, 1)
+
+
+def test_former_owners_shed_their_registers_in_steps_and_who_returns_does_so_first(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A commit that takes a whole partition keeps all writers of that node waiting: with 20,000 for seconds."""
+    monkeypatch.setattr(registers, "SHED_REGISTERS_MAX", 4)
+    largest, removing = [0], register_rows.removing
+
+    def counted(kv: KV, partition: int) -> list[Write]:
+        writes = removing(kv, partition)
+        largest.append(sum(table == register_rows.REG for table, _, _ in writes))
+        return writes
+
+    monkeypatch.setattr(register_rows, "removing", counted)
+
+    async def main() -> None:
+        async with MappedCluster(91) as sim:
+
+            def held() -> int:
+                return sum(one.service.stats().registers for one in sim.machines if one.service is not None)
+
+            engine, repaired = sim.engines[0], Repaired(sim)
+            await engine.create_bucket("b")
+            for number in range(200):
+                await engine.put_object("b", f"k{number}", body(b"x"), 1, {})
+            await repaired.start("r1")
+            await repaired.until(is_full)
+            before, away = held(), sim.machines[0]
+            sim.kill(away)
+            await repaired.until(lambda survey: survey.epoch == 2 and is_full(survey))
+            await sim.start_node(away)
+            await repaired.until(lambda survey: survey.epoch == 3 and survey.repair.state == "idle")
+            await asyncio.sleep(20)  # less than between two looks for what is left
+            assert held() == before and max(largest) <= 5, "and the row of what was reserved"
+
+    run(main, 91)

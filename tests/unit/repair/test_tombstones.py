@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from objstore.engine.registers import Registers
+from objstore.model import limits
 from objstore.model.clock import ZERO, Ballot
 from objstore.model.ids import NodeId
 from objstore.model.records import Register, RegisterKey, encode, register_of
@@ -15,6 +16,7 @@ from objstore.ports import Buffer
 from objstore.register.change import Outcome, apply
 from objstore.register.forgetting import tombstone
 from objstore.register.proposer import Retry, Target, WriteRound
+from objstore.repair import comparing
 from objstore.repair.antientropy import AntiEntropy
 from objstore.repair.inventory import Inventory
 from objstore.repair.reading import look_at
@@ -118,6 +120,18 @@ def test_deleted_keys_leave_nothing_behind_and_can_be_written_again() -> None:
         assert [await words(again, key_of(n)) for n in (0, 1, 2, 9)] == [[b"new"], [b"new"], [], [b"live", b"new"]]
 
     run(main, 1)
+
+
+def test_one_look_at_each_owner_serves_for_all_of_a_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A look reads all registers there: with one for each few thousand, a million deletes would take many millions."""
+    monkeypatch.setattr(limits, "SCAN_RECORDS_MAX", 3)
+    monkeypatch.setattr(comparing, "AT_ONCE", 5)
+
+    async def main() -> None:
+        world = await deleted(keys=400)
+        assert await Collector(world).collect() == 400 and not held(world)
+
+    run(main, 3)
 
 
 def test_what_is_young_is_left_alone() -> None:
