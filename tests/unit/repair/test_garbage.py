@@ -23,6 +23,7 @@ from objstore.repair.deletion import Breaker, Deletion
 from tests.sim.cluster import SimClock
 from tests.sim.loop import run
 from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get
+from tests.unit.repair.test_survey import Looker, put
 
 IMPATIENT = replace(SETTINGS, garbage_delay_s=3.0, orphan_age_s=5.0, orphan_round_s=2.0)
 
@@ -250,3 +251,23 @@ def test_much_garbage_is_not_gone_through_for_each_round(monkeypatch: pytest.Mon
             assert next(asked) < 500
 
     run(main, 92)
+
+
+def test_a_node_is_needed_for_all_its_fragments_but_those_that_were_retired() -> None:
+    async def main() -> None:
+        async with MappedCluster(20) as sim:
+            await sim.engines[0].create_bucket("b")
+            for i in range(8):
+                await put(sim, f"k{i}", 50_000)
+            looker = Looker(sim)
+            await looker.look(2)
+            inventory = looker.inventory
+            before = {node: inventory.fragments_on(node) for node in inventory.live}
+            for i in range(3):
+                await put(sim, f"gone {i}", 50_000)
+                await sim.engines[0].delete_object("b", f"gone {i}")
+            await looker.look(3)
+            assert sum(map(inventory.fragments_on, before)) == 6 * 11
+            assert {node: inventory.needed_on(node) for node in before} == before
+
+    run(main, 20)

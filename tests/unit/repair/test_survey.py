@@ -84,26 +84,6 @@ async def put(sim: SimCluster, key: str, size: int) -> None:
     await sim.engines[0].put_object("b", key, body(sim.random.randbytes(size)), size, {})
 
 
-def test_a_node_is_needed_for_all_its_fragments_but_those_that_were_retired() -> None:
-    async def main() -> None:
-        async with MappedCluster(20) as sim:
-            await sim.engines[0].create_bucket("b")
-            for i in range(8):
-                await put(sim, f"k{i}", 50_000)
-            looker = Looker(sim)
-            await looker.look(2)
-            inventory = looker.inventory
-            before = {node: inventory.fragments_on(node) for node in inventory.live}
-            for i in range(3):
-                await put(sim, f"gone {i}", 50_000)
-                await sim.engines[0].delete_object("b", f"gone {i}")
-            await looker.look(3)
-            assert sum(map(inventory.fragments_on, before)) == 6 * 11
-            assert {node: inventory.needed_on(node) for node in before} == before
-
-    run(main, 20)
-
-
 def test_a_quiet_look_asks_for_counters_only_and_a_change_re_reads_only_its_partitions() -> None:
     async def main() -> None:
         async with MappedCluster(21) as sim:
