@@ -1,7 +1,9 @@
 """Making shards of one segment again: rebuild, move, trim. Reads are verified cell by cell, copies by the target.
 
-INV: nothing counts as stored before the target has read it back from its disk (FragVerify), and nothing is
+INV: nothing counts as stored before the target has read it back from its disk, and nothing is
 deleted before the copy at home has been read back. Memory is a window per job, whatever the segment's size.
+
+A shard of one window takes two round trips. Beside clients repair has few operations under way: these set its speed.
 """
 
 from __future__ import annotations
@@ -22,10 +24,9 @@ from objstore.codec.envelope import (
     encode_header,
     envelope_length,
     fragment_of,
-    shape_of,
 )
 from objstore.codec.erasure import get_codec
-from objstore.codec.stripes import SegmentShape
+from objstore.codec.stripes import SegmentShape, shape_for
 from objstore.codec.windows import remake, window_length
 from objstore.engine.calls import Calls, ask
 from objstore.engine.types import Moved, Placed, Trimmed
@@ -43,6 +44,7 @@ from objstore.wire.messages import (
     FragOpened,
     FragPut,
     FragRead,
+    FragSound,
     FragVerify,
     FragWrite,
     Ok,
@@ -73,6 +75,11 @@ class Job:
     holders: Mapping[int, Sequence[NodeId]]  # by shard, answering nodes
     rebuild: tuple[Placed, ...] = ()
     move: tuple[Moved, ...] = ()
+
+    @property
+    def shape(self) -> SegmentShape:
+        blob = self.blob
+        return shape_for(blob.segment_length(self.segment), blob.k, blob.m, blob.cell_size)
 
     def fragment(self, shard: int) -> FragmentId:
         return FragmentId(self.blob.id, self.segment, shard)
@@ -106,15 +113,13 @@ class Rebuilder:
         """Returns what is now stored and verified. Raises the first error; what was stored before stays.
 
         window_bytes: read at a time, from all sources together, though never less than a stripe."""
-        async with slot(0):
-            header = await self._header(job)
         stored: list[Stored] = []
         for moved in job.move:
-            source = self._source(job, shape_of(header), {moved.shard: (moved.source,)}, need=1)
-            stored += await self._store(job, header, source, [Placed(moved.shard, moved.target)], slot, window_bytes)
+            source = self._source(job, {moved.shard: (moved.source,)}, need=1)
+            stored += await self._store(job, source, [Placed(moved.shard, moved.target)], slot, window_bytes)
         if job.rebuild:
-            source = self._source(job, shape_of(header), job.holders, need=job.blob.k)
-            stored += await self._store(job, header, source, job.rebuild, slot, window_bytes)
+            source = self._source(job, job.holders, need=job.blob.k)
+            stored += await self._store(job, source, job.rebuild, slot, window_bytes)
         return stored
 
     async def prepare_trim(self, job: Job, trimmed: Trimmed, epoch: int) -> Callable[[], Awaitable[None]]:
@@ -133,13 +138,13 @@ class Rebuilder:
 
         return delete
 
-    def _source(self, job: Job, shape: SegmentShape, holders: Mapping[int, Sequence[NodeId]], *, need: int) -> _Source:
-        return _Source(self._calls, job, shape, holders, need, backfill=self._backfill)
+    def _source(self, job: Job, holders: Mapping[int, Sequence[NodeId]], *, need: int) -> _Source:
+        return _Source(self._calls, job, holders, need, backfill=self._backfill)
 
-    async def _header(self, job: Job) -> EnvelopeHeader:
+    async def _header(self, job: Job, holders: Mapping[int, Sequence[NodeId]]) -> EnvelopeHeader:
         """From any holder whose header reads well and names this segment."""
         problem: ObjstoreError = QuorumLost("no node that holds a shard of this segment answers")
-        for shard, nodes in sorted(job.holders.items(), key=lambda held: not all(map(self._calls.is_up, held[1]))):
+        for shard, nodes in sorted(holders.items(), key=lambda held: not all(map(self._calls.is_up, held[1]))):
             for node in nodes:
                 try:
                     request = FragHead(job.fragment(shard).pack())
@@ -156,57 +161,60 @@ class Rebuilder:
         raise problem
 
     async def _store(
-        self,
-        job: Job,
-        like: EnvelopeHeader,
-        source: _Source,
-        places: Sequence[Placed],
-        slot: Slot,
-        window_bytes: int,
+        self, job: Job, source: _Source, places: Sequence[Placed], slot: Slot, window_bytes: int
     ) -> list[Stored]:
-        writers = [
-            _Writer(
-                self._calls,
-                job.partition,
-                msgspec.structs.replace(like, shard=place.shard),
-                place.target,
-                backfill=self._backfill,
-            )
-            for place in places
-        ]
-        shape = shape_of(like)
+        shape, writers = job.shape, list[_Writer]()
         step = max(1, window_bytes // (source.need * job.blob.cell_size))
         try:
             for first in range(0, shape.stripes, step):
                 stripes = range(first, min(first + step, shape.stripes))
-                lengths = {writer.shard: window_length(shape, writer.shard, stripes) for writer in writers}
+                lengths = {place.shard: window_length(shape, place.shard, stripes) for place in places}
                 async with slot(sum(lengths.values())):
+                    read: dict[int, Read] = {}
+                    if not writers:
+                        like = await self._header_and_cells(job, source, read, stripes)
+                        writers = [self._writer(job, like, place) for place in places]
                     wanted = {writer.shard: writer.window(self._buffers, lengths[writer.shard]) for writer in writers}
-                    await self._remake(job, shape, source, stripes, wanted)
-                    del wanted  # else the next ones need other memory
+                    await self._remake(job, source, read, stripes, wanted)
+                    del wanted, read  # else the next ones need other memory
                     for writer in writers:
                         await writer.send()
-            async with slot(0):
-                for writer in writers:
-                    await writer.finish()
-                for writer in writers:
-                    await self._verify(writer.target, writer.fragment.pack())
+            if unverified := [writer for writer in writers if not writer.is_read_back]:
+                async with slot(0):
+                    for writer in unverified:
+                        await writer.finish()
+                    for writer in unverified:
+                        await self._verify(writer.target, writer.fragment.pack())
         except BaseException:
             for writer in writers:
                 await writer.abort()
             raise
         return [Stored(writer.fragment.pack(), writer.target, writer.length) for writer in writers]
 
+    async def _header_and_cells(
+        self, job: Job, source: _Source, read: dict[int, Read], stripes: range
+    ) -> EnvelopeHeader:
+        """Both are asked for at once."""
+        header = asyncio.create_task(self._header(job, source.holders))
+        try:
+            await source.fill(read, stripes)
+            return await header
+        finally:
+            header.cancel()
+
+    def _writer(self, job: Job, like: EnvelopeHeader, place: Placed) -> _Writer:
+        header = msgspec.structs.replace(like, shard=place.shard)
+        return _Writer(self._calls, job.partition, header, place.target, backfill=self._backfill)
+
     async def _remake(
-        self, job: Job, shape: SegmentShape, source: _Source, stripes: range, wanted: Mapping[int, memoryview]
+        self, job: Job, source: _Source, read: dict[int, Read], stripes: range, wanted: Mapping[int, memoryview]
     ) -> None:
-        """Fill the windows of the wanted shards, from verified cells only."""
+        """Fill the windows of the wanted shards, from verified cells only. `read`: what has come so far."""
         codec = get_codec(job.blob.codec, job.blob.k, job.blob.m)
-        read: dict[int, Read] = {}
         while True:
             await source.fill(read, stripes)
             windows = {shard: found.window for shard, found in read.items()}
-            work = functools.partial(remake, codec, shape, job.fragment, stripes, windows, wanted)
+            work = functools.partial(remake, codec, job.shape, job.fragment, stripes, windows, wanted)
             if sum(map(len, windows.values())) < THREAD_FROM:
                 bad = work()
             else:
@@ -235,20 +243,14 @@ class _Source:
     """Windows of a segment from any `need` shards; a shard that fails is left for another. Nothing is verified here."""
 
     def __init__(
-        self,
-        calls: Calls,
-        job: Job,
-        shape: SegmentShape,
-        holders: Mapping[int, Sequence[NodeId]],
-        need: int,
-        *,
-        backfill: bool,
+        self, calls: Calls, job: Job, holders: Mapping[int, Sequence[NodeId]], need: int, *, backfill: bool
     ) -> None:
+        self.holders = holders
         self.need = need
         self._backfill = backfill
         self._calls = calls
         self._job = job
-        self._shape = shape
+        self._shape = job.shape
         self._sources = [(shard, node) for shard in sorted(holders) for node in holders[shard][:1]]
         self._sources += [(shard, node) for shard in sorted(holders) for node in holders[shard][1:]]
         self._sources.sort(key=lambda source: not calls.is_up(source[1]))  # it may have fallen silent since the plan
@@ -298,6 +300,7 @@ class _Writer:
         self.fragment = FragmentId(BlobId(header.blob), header.segment, header.shard)
         self.shard = header.shard
         self.target = target
+        self.is_read_back = False
         self.length = envelope_length(header)
 
     def window(self, buffers: Buffers, length: int) -> memoryview:
@@ -314,8 +317,9 @@ class _Writer:
         data, self._next = self._next, None
         assert data is not None
         if len(data) == self.length:
-            request = FragPut(self._partition, self.fragment.pack(), self._backfill)
-            await ask(self._calls, self.target, request, Ok, data, timeout_s=WRITE_TIMEOUT_S)
+            request = FragPut(self._partition, self.fragment.pack(), self._backfill, read_back=True)
+            reply, _ = await self._calls.call(self.target, request, data, timeout_s=WRITE_TIMEOUT_S)
+            self.is_read_back = isinstance(reply, FragSound)
             return
         if self._stream is None:
             opening = FragOpen(self._partition, self.fragment.pack(), self.length, self._backfill)

@@ -2,7 +2,7 @@
 
 Most are small, new here, and have nothing to wait for but their commit: these need no task (`begin`). Any other waits
 first (`put`): for room among the payloads that are at work, for an earlier change of the same fragment, for a look at
-the copy that is here.
+the copy that is here. What is to be read back waits afterwards.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from objstore.node.fragments import NOTHING, Before, FragmentStore, on_disk
 from objstore.node.index import Held
 from objstore.node.volumes import Extent
 from objstore.ports import Buffer, Later
-from objstore.wire.messages import FragPut, Ok, Reply
+from objstore.wire.messages import FragPut, FragSound, Ok, Reply
 
 SMALL_BYTES_MAX = 2 * limits.MIB  # up to here whoever commits writes too: a thread of its own costs more
 
@@ -48,7 +48,9 @@ class Puts:
     def begin(self, request: FragPut, payload: Buffer) -> Later | None:
         """None: it is for `put`."""
         store, length = self._store, len(payload)
-        if length > SMALL_BYTES_MAX or not store.budget.has_room(length) or store.claims.is_busy(request.fragment):
+        if request.read_back or length > SMALL_BYTES_MAX:
+            return None
+        if not store.budget.has_room(length) or store.claims.is_busy(request.fragment):
             return None
         arrival = self._look_at(request, payload)
         if store.has(request.fragment):
@@ -78,7 +80,10 @@ class Puts:
                 await self._add(arrival, before, claim)
             else:
                 await self._add_large(arrival, before, claim)
-        return _STORED
+        if not request.read_back:
+            return _STORED
+        await store.check(request.fragment)
+        return FragSound(), b""
 
     def _look_at(self, request: FragPut, payload: Buffer) -> _Arrival:
         self._store.check_partition(request.partition, request.fragment)

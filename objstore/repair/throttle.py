@@ -14,8 +14,9 @@ what a call of repair takes), and one operation at least: a single client does n
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Hashable
+from math import inf
 from statistics import median
 
 WINDOW_MAX = 16.0
@@ -44,13 +45,16 @@ class Base:
 
     def __init__(self) -> None:
         self._spans: deque[tuple[float, float]] = deque(maxlen=BASE_SPANS)  # (begin, least)
+        self._least = inf
 
     def add(self, now: float, seconds: float) -> float:
         if not self._spans or now - self._spans[-1][0] >= BASE_SPAN_S:
             self._spans.append((now, seconds))
+            self._least = min(least for _, least in self._spans)
         elif seconds < self._spans[-1][1]:
             self._spans[-1] = (self._spans[-1][0], seconds)
-        return min(least for _, least in self._spans)
+            self._least = min(self._least, seconds)
+        return self._least
 
 
 class Throttle:
@@ -58,7 +62,7 @@ class Throttle:
 
     def __init__(self) -> None:
         self.window = WINDOW_START
-        self._bases: dict[Hashable, Base] = {}
+        self._bases: defaultdict[Hashable, Base] = defaultdict(Base)
         self._samples: deque[tuple[float, float, float]] = deque()  # (when, seconds, base)
         self._stepped_at = float("-inf")
         self._delay_s = 0.0
@@ -69,7 +73,7 @@ class Throttle:
 
     def observe(self, now: float, kind: Hashable, seconds: float) -> None:
         """A call of this kind took so long. Calls of one kind take the same when nothing is in their way."""
-        base = self._bases.setdefault(kind, Base()).add(now, seconds)
+        base = self._bases[kind].add(now, seconds)
         self._samples.append((now, seconds, base))
 
     def hear(self, now: float, node: Hashable, calls: int) -> None:

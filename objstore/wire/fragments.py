@@ -10,11 +10,17 @@ from objstore.wire.fields import Blob, Count, Fragment, Message, Partition
 
 class FragPut(Message, frozen=True):
     """A whole envelope as payload, durable and verified before the Ok.
-    `backfill`: no new data, but a shard made again or moved: a node takes such for longer than new data."""
+    `backfill`: no new data, but a shard made again or moved: a node takes such for longer than new data.
+    `read_back`: then do as for FragVerify, and answer FragSound. Ok is of a release that does not know this."""
 
     partition: Partition
     fragment: Fragment
     backfill: bool = False
+    read_back: bool = False
+
+
+class FragSound(Message, frozen=True):
+    """It is durable, and was read back."""
 
 
 class FragOpen(Message, frozen=True):
@@ -148,4 +154,4 @@ FragmentRequest: TypeAlias = (
     | FragErase
 )
 
-FragmentReply: TypeAlias = FragOpened | FragLocated | FragListed | FragChanged
+FragmentReply: TypeAlias = FragSound | FragOpened | FragLocated | FragListed | FragChanged

@@ -40,6 +40,7 @@ from objstore.wire.fragments import (
     FragOpened,
     FragPut,
     FragRead,
+    FragSound,
     FragVerify,
     FragWrite,
 )
@@ -112,6 +113,7 @@ __all__ = [
     "FragOpened",
     "FragPut",
     "FragRead",
+    "FragSound",
     "FragVerify",
     "FragWrite",
     "InRoom",

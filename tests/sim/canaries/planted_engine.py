@@ -236,6 +236,14 @@ CANARIES = (
         limit=1,
     ),
     Canary(
+        "small shard not read back",
+        "objstore.node.puts",
+        (Edit("await store.check(request.fragment)", "pass"),),
+        "pytest tests/unit/engine/test_rebuilding.py",
+        "a node says of a rebuilt shard that it is sound, and has not read it",
+        limit=1,
+    ),
+    Canary(
         "deleted before verified",
         REBUILDING,
         (Edit("await self._verify(trimmed.home, fragment, epoch, WRITE_TIMEOUT_S)", "pass"),),

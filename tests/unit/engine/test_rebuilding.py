@@ -9,13 +9,16 @@ from contextlib import asynccontextmanager
 import pytest
 
 from objstore.codec.envelope import decode_header, shape_of
+from objstore.engine import rebuilding
 from objstore.engine.calls import Calls
 from objstore.engine.peers import Peers
 from objstore.engine.rebuilding import Job, Rebuilder
 from objstore.engine.types import Moved, Placed, Trimmed
-from objstore.model.errors import NotFound, ObjstoreError, QuorumLost, StaleEpoch
+from objstore.model.errors import Corrupt, NotFound, ObjstoreError, QuorumLost, StaleEpoch
 from objstore.model.ids import NodeId
 from objstore.model.manifest import BlobRef
+from objstore.node import fragments
+from objstore.node.stored import Damage
 from objstore.placement.topology import Topology
 from objstore.ports import Buffer
 from objstore.wire import messages as m
@@ -38,12 +41,15 @@ class Tampered:
         self.is_up = peers.is_up
         self.tamper: Tamper = lambda node, request, data: data
         self.seen: list[tuple[NodeId, m.Request]] = []
+        self.trips = 0  # calls that had to follow each other
 
     async def call(
         self, node: NodeId, request: m.Request, payload: Buffer = b"", *, timeout_s: float = 4.0
     ) -> tuple[m.Reply, bytes | memoryview]:
         self.seen.append((node, request))
+        trip = self.trips + 1
         reply, data = await self._peers.call(node, request, payload, timeout_s=timeout_s)
+        self.trips = max(self.trips, trip)
         return reply, self.tamper(node, request, bytes(data))
 
 
@@ -126,15 +132,61 @@ def test_a_rebuilt_shard_is_the_lost_one_byte_for_byte(size: int) -> None:
                 assert 0 < sum(one.size for one in stored) - bench.spent < 2000, "all but the headers was announced"
                 for shard in lost:
                     assert await bench.envelope(bench.owners[shard], shard) == before[shard]
-            verified = [r for _, r in bench.calls.seen if isinstance(r, m.FragVerify)]
-            assert len(verified) == 3, "the target has read each from its disk"
 
     run(main, 31)
 
 
-def flip(node: NodeId) -> Tamper:
+@pytest.mark.parametrize(("size", "is_older"), [(40_000, False), (40_000, True), (6_500_001, False)])
+def test_a_shard_that_its_disk_has_spoiled_does_not_count(
+    size: int, is_older: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`is_older`: the node is of a release that ignores `read_back`."""
+
+    async def main() -> None:
+        async with MappedCluster(38) as sim:
+            bench = Bench(sim)
+            await bench.put(size)
+            monkeypatch.setattr(fragments, "find_damage", lambda *_: Damage("corrupt", "the disk wrote another byte"))
+            if is_older:
+                monkeypatch.setattr(rebuilding, "FragPut", lambda *fields, read_back: m.FragPut(*fields))
+            with pytest.raises(Corrupt, match="another byte"):
+                await bench.executor.run(bench.job(2, rebuild=(Placed(2, bench.other),)), window_bytes=1 << 20)
+            with pytest.raises(NotFound):
+                await bench.envelope(bench.other, 2)
+
+    run(main, 38)
+
+
+def test_a_small_shard_takes_two_round_trips_and_its_move_two_nodes() -> None:
+    async def main() -> None:
+        async with MappedCluster(39) as sim:
+            bench = Bench(sim)
+            await bench.put(40_000)
+            calls = bench.calls
+            await bench.executor.run(bench.job(2, rebuild=(Placed(2, bench.other),)))
+            assert (calls.trips, len(calls.seen)) == (2, 6)
+            calls.seen.clear()
+            await bench.executor.run(bench.job(move=(Moved(4, bench.owners[4], bench.other),)))
+            assert calls.trips == 4 and [node for node, _ in calls.seen] == [*[bench.owners[4]] * 2, bench.other]
+
+    run(main, 39)
+
+
+def test_a_header_with_wrong_bytes_is_taken_from_another_holder() -> None:
+    async def main() -> None:
+        async with MappedCluster(40) as sim:
+            bench = Bench(sim)
+            await bench.put(40_000)
+            bench.calls.tamper = flip(bench.owners[0], m.FragHead)
+            await bench.executor.run(bench.job(2, rebuild=(Placed(2, bench.other),)))
+            assert await bench.envelope(bench.other, 2) == await bench.envelope(bench.owners[2], 2)
+
+    run(main, 40)
+
+
+def flip(node: NodeId, kind: type = m.FragRead) -> Tamper:
     def tamper(from_node: NodeId, request: m.Request, data: bytes) -> bytes:
-        if from_node == node and isinstance(request, m.FragRead):
+        if from_node == node and isinstance(request, kind):
             return bytes((data[0] ^ 1,)) + data[1:]
         return data
 
