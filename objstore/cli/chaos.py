@@ -20,7 +20,7 @@ from objstore.model.errors import InvalidRequest, Unavailable
 from objstore.rpc.blocking import BlockingClient
 from objstore.wire.messages import CoEntries, CoGet
 
-_TIMEOUT_S = 45.0  # a start may take its time
+_TIMEOUT_S = 45.0
 _MEANING = {
     "kill": "SIGKILL: it is gone at once",
     "stop": "SIGTERM: it ends in order",

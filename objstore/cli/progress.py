@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import time
 from typing import TextIO
@@ -38,7 +39,8 @@ class StartProgress:
             print(f"  {member.role:<12} {member.name:<4} {text}", file=self._stream, flush=True)
 
     def _draw(self) -> None:
-        rows = [row for role in ROLES if (row := self._row(role))]
+        width = shutil.get_terminal_size().columns - 1  # a row that wraps would not be drawn over
+        rows = [row[:width] for role in ROLES if (row := self._row(role))]
         up = f"\x1b[{self._rows_shown}A" if self._rows_shown else ""
         self._stream.write(up + "".join(f"\x1b[2K{row}\n" for row in rows))
         self._stream.flush()
@@ -51,6 +53,8 @@ class StartProgress:
         names = members[0].name + (f"…{members[-1].name}" if len(members) > 1 else "")
         ready = [member for member in members if member.condition == "ready"]
         if len(ready) < len(members):
-            return f"  {role:<12} {names:<8} starting   {len(ready)} of {len(members)}"
+            told = [(one.name, self._members[one.name][1]) for one in members]
+            late = [f"   {name} {text}" for name, text in told if text.startswith("not ready")]
+            return f"  {role:<12} {names:<8} starting   {len(ready)} of {len(members)}{''.join(late[:1])}"
         where = members[0].address if len(members) == 1 else f"{len(members)} processes"
         return f"  {role:<12} {names:<8} ready      {self._seconds[role]:.1f} s   {where}"

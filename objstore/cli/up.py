@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -193,6 +194,8 @@ def _detach(folder: Folder) -> int:
         )  # fmt: skip
     os.close(told)
     with open(heard, "rb") as pipe:
+        if not select.select([pipe], [], [], START_TIMEOUT_S)[0]:
+            print(f"still starting; to follow it: tail -f {log}", file=sys.stderr, flush=True)
         if pipe.read(1):  # it is up, and has said all that it says; nothing comes when it ends before
             print(log.read_text(), end="")
             return 0

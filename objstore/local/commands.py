@@ -32,7 +32,9 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 def send(folder: Folder, command: Command, *, timeout_s: float) -> str:
-    """What the supervisor did, in one sentence; InvalidRequest with its reason if it refused."""
+    """What the supervisor did, in one sentence; InvalidRequest with its reason if it refused.
+
+    `timeout_s` does not run while a member starts: the supervisor knows how long that may take."""
     state = folder.running()
     request = folder.commands / f"{time.time_ns():020d}-{os.getpid()}.request"
     draft = request.with_suffix(".draft")
@@ -41,7 +43,10 @@ def send(folder: Folder, command: Command, *, timeout_s: float) -> str:
     reply = request.with_suffix(".reply")
     deadline = time.monotonic() + timeout_s
     while not reply.exists():
-        if time.monotonic() > deadline or not is_alive(state.pid, state.ticks):
+        now = time.monotonic()
+        if (seen := folder.read_state()) and any(member.condition == "starting" for member in seen.members):
+            deadline = now + timeout_s
+        if now > deadline or not is_alive(state.pid, state.ticks):
             request.unlink(missing_ok=True)
             raise DeadlineExceeded(f"the supervisor (pid {state.pid}) did not answer; look at: objstore status")
         time.sleep(_TICK_S)

@@ -33,6 +33,7 @@ LOG_TAIL_LINES = 20
 LOG_BYTES_MAX = 16 << 20  # a log larger than this is moved aside (one old one is kept)
 TIDY_S = 3.0  # between two looks at the logs and pipes of members
 STOP_TIMEOUT_S = 8.0
+TELL_S = 10.0  # between two words on those that are not ready yet
 _TICK_S = 0.02
 _CHECK_BYTES_PER_S = 8 << 20  # of a slow disk that other processes read too
 
@@ -47,6 +48,10 @@ class ReadyLine(msgspec.Struct):
     """What `objstore serve` prints once it serves. It may say more."""
 
     address: str
+
+
+class _LogLine(msgspec.Struct):
+    event: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,7 +305,7 @@ class Supervisor:
         """As long as it takes where others keep the machine busy; a process that could run, and is not ready, fails."""
         waiting = list(processes)
         timeout_s = self._start_timeout_s + sum(map(self._checking_s, processes))
-        deadline = time.monotonic() + timeout_s
+        deadline, tell_at = time.monotonic() + timeout_s, time.monotonic() + TELL_S
         while waiting:
             with self._lock:
                 for process in list(waiting):
@@ -316,13 +321,27 @@ class Supervisor:
                     )
                 deadline = time.monotonic() + late_s
                 self._report(waiting[0].state, f"not ready yet, as this machine is busy; waiting for {names}")
+            if waiting and time.monotonic() > tell_at:
+                tell_at = time.monotonic() + TELL_S
+                self._report(waiting[0].state, f"not ready yet{self._doing(waiting[0])}")
             if waiting:
                 time.sleep(_TICK_S)
 
     def _checking_s(self, process: _Process) -> float:
-        """What its disk may need: a process may read all of its index before it is ready."""
-        stores = self._folder.data_of(process.state.name).glob("*/data.mdb")
-        return sum(store.stat().st_size for store in stores) / _CHECK_BYTES_PER_S
+        """What its disk may need: a process may read all of its index before it is ready, and all that it has if that
+        index turns out to be lost."""
+        size = 0
+        for path in self._folder.data_of(process.state.name).glob("*/*"):
+            with contextlib.suppress(OSError):  # it is at work there
+                size += path.stat().st_size
+        return size / _CHECK_BYTES_PER_S
+
+    def _doing(self, process: _Process) -> str:
+        """By the last line of its log."""
+        last = "".join(_last_lines(self._folder.log_of(process.state.name), process.log_from)[-1:])
+        with contextlib.suppress(msgspec.MsgspecError):  # the log may be plain text
+            last = msgspec.json.decode(last, type=_LogLine).event
+        return f": {last}" if last else ""
 
     def _hear(self, process: _Process) -> bool:
         """Whether the process has said that it is ready; StartFailed if it ended instead."""

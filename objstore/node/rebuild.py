@@ -28,7 +28,7 @@ from objstore.ports import BLOCK, KV, Disk, File, Write, padded
 logger = logging.getLogger(__name__)
 
 _READ = limits.MIB
-_BATCH = 256
+_BATCH = 4096  # rows of a commit: they lie at random, so a small one writes a page for each
 
 assert HEADER_BYTES_MAX < _READ and _READ % BLOCK == 0
 
@@ -47,8 +47,15 @@ def rebuild_index(disk: Disk, kv: KV, cluster_id: str, partitions: int) -> Rebui
     if not disk.exists(FOLDER):
         return result
     batch: dict[bytes, Held] = {}
-    for number in volume_numbers(disk):
+    numbers = volume_numbers(disk)
+    for number in numbers:
         result.volumes += 1
+        logger.info(
+            "The index is made anew: reading volume %d of %d; %d fragments so far",
+            result.volumes,
+            len(numbers),
+            result.fragments + len(batch),
+        )
         file = disk.open(volume_path(number))
         for held, header in _envelopes(file, number, result):
             if header.cluster_id != cluster_id:
@@ -61,7 +68,6 @@ def rebuild_index(disk: Disk, kv: KV, cluster_id: str, partitions: int) -> Rebui
             if len(batch) == _BATCH:
                 _store(kv, batch, result)
         file.close()
-        logger.info("Volume %d is scanned; %d fragments found so far", number, result.fragments + len(batch))
     _store(kv, batch, result)
     return result
 
@@ -83,7 +89,7 @@ def _store(kv: KV, batch: dict[bytes, Held], result: Rebuilt) -> None:
 
 def _envelopes(file: File, number: int, result: Rebuilt) -> Iterator[tuple[Held, EnvelopeHeader]]:
     """Every whole envelope of a volume, in order."""
-    read, size = salvage.reader(file), file.size()
+    read, size = _ReadAhead(salvage.reader(file)), file.size()
     offset = 0
     while (start := _next_magic(read, offset, size)) is not None:
         try:
@@ -101,12 +107,21 @@ def _envelopes(file: File, number: int, result: Rebuilt) -> Iterator[tuple[Held,
         offset = start + padded(length)
 
 
-def _next_magic(read: Callable[[int, int], bytes], offset: int, size: int) -> int | None:
+def _next_magic(read: _ReadAhead, offset: int, size: int) -> int | None:
     """The first block at or after `offset` that begins like an envelope."""
-    while offset < size:
-        chunk = read(_READ, offset)
-        for at in range(0, len(chunk), BLOCK):
-            if chunk.startswith(MAGIC, at):
-                return offset + at
-        offset += _READ
-    return None
+    return next((at for at in range(offset, size, BLOCK) if read(len(MAGIC), at) == MAGIC), None)
+
+
+class _ReadAhead:
+    """As `File.pread`, for who goes forward in small steps: one read serves many."""
+
+    def __init__(self, read: Callable[[int, int], bytes]) -> None:
+        self._read = read
+        self._held = memoryview(b"")
+        self._begin = self._end = 0  # of what was asked for: the file may end before
+
+    def __call__(self, length: int, offset: int) -> memoryview:
+        if offset < self._begin or offset + length > self._end:
+            wanted = length if length > HEADER_BYTES_MAX else _READ
+            self._held, self._begin, self._end = memoryview(self._read(wanted, offset)), offset, offset + wanted
+        return self._held[offset - self._begin :][:length]

@@ -194,7 +194,7 @@ def test_a_process_that_cannot_start_says_why_and_nothing_is_left(tmp_path: Path
 def test_a_process_that_others_leave_no_core_is_waited_for_and_one_that_hangs_is_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both need longer to start than they may."""
+    """All need longer to start than they may. So is one waited for that has much to read."""
 
     def start(folder: Path) -> list[str]:
         made, told = Folder(folder), list[str]()
@@ -210,6 +210,12 @@ def test_a_process_that_others_leave_no_core_is_waited_for_and_one_that_hangs_is
 
     with pytest.raises(StartFailed, match="c1 did not become ready within 0 s"):
         start(tmp_path / "hangs")
+    volumes = Folder(tmp_path / "large").data_of("c1") / "volumes"
+    volumes.mkdir(parents=True)
+    with (volumes / "00000001.vol").open("wb") as file:
+        file.truncate(1 << 30)
+    monkeypatch.setattr("objstore.local.supervisor.TELL_S", 0.0)
+    assert "not ready yet" in start(tmp_path / "large")
     monkeypatch.setattr("objstore.local.supervisor.starved_s", lambda pid: 60.0)
     assert [text for text in start(tmp_path / "starved") if "waiting for c1" in text]
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,9 +12,9 @@ import pytest
 
 from objstore.config import load
 from objstore.local import commands, launch
-from objstore.local.folder import Folder, Shape, State, process_ticks
+from objstore.local.folder import Folder, MemberState, Shape, State, process_ticks
 from objstore.local.launch import HOST, Options, free_port, settle_shape
-from objstore.model.errors import InvalidRequest
+from objstore.model.errors import DeadlineExceeded, InvalidRequest
 from objstore.model.limits import NODE_CAPACITY_MIN
 
 
@@ -142,6 +143,22 @@ def test_a_command_is_carried_out_and_answered(tmp_path: Path) -> None:
     assert _answered(folder, "kill") == "n3: kill done"
     assert _answered(folder, "wipe") == "refused: no"
     assert list(folder.commands.iterdir()) == []
+
+
+def test_a_command_is_waited_for_as_long_as_a_member_starts(tmp_path: Path) -> None:
+    folder = made(tmp_path)
+    _running(folder)
+    state = folder.running()
+    state.members.append(MemberState("n3", "node", condition="starting"))
+    folder.write_state(state)
+    with ThreadPoolExecutor(1) as pool:
+        sent = pool.submit(commands.send, folder, commands.Command("start", "n3"), timeout_s=0.01)
+        is_over = bool(wait([sent], 0.2).done)
+        state.members[0].condition = "ready"
+        folder.write_state(state)
+        with pytest.raises(DeadlineExceeded):
+            sent.result()
+    assert not is_over
 
 
 def test_commands_of_an_earlier_run_are_forgotten(tmp_path: Path) -> None:

@@ -92,6 +92,27 @@ def test_the_rebuilt_index_is_the_lost_one() -> None:
     run(main())
 
 
+def test_small_envelopes_are_read_about_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        rig, lengths, pread = Rig(), list[int](), SimFile.pread
+        node = await rig.open()
+        for salt in range(300):
+            fragment = FragmentId(blob_in(3, salt), 0, 1)
+            await ask(node, FragPut(3, fragment.pack()), whole(fragment, 20_000 + 100 * salt))
+        await node.close()
+
+        def counted(file: SimFile, length: int, offset: int) -> bytes:
+            lengths.append(len(data := pread(file, length, offset)))
+            return data
+
+        monkeypatch.setattr(SimFile, "pread", counted)
+        result = rebuild_index(rig.disk, SimKV(TABLES), CLUSTER, PARTITIONS)
+        assert (result.fragments, result.damaged) == (300, 0)
+        assert 2 < len(lengths) < 20 and sum(lengths) < 1.5 * result.bytes
+
+    run(main())
+
+
 def test_damaged_and_torn_envelopes_are_stepped_over() -> None:
     async def main() -> None:
         rig = Rig()
