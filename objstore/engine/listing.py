@@ -2,6 +2,7 @@
 
 The cost of a page follows its length, not the size of bucket or cluster: every partition keeps its names in
 byte order and is read in pages as the merge consumes them. Common prefixes are jumped over, by the nodes already.
+Tombstones have to be read like keys (INV-4); pages grow with those that were met.
 """
 
 from __future__ import annotations
@@ -9,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from itertools import compress
 from operator import itemgetter
 from typing import TypeAlias
 
@@ -37,7 +39,6 @@ Read: TypeAlias = Callable[[RegisterKey], Awaitable[Value]]
 
 Pair: TypeAlias = tuple[bytes, bytes]  # name, listing
 _name = itemgetter(0)
-_listing = itemgetter(1)
 
 
 class BucketScan:
@@ -112,7 +113,9 @@ class BucketScan:
         """Read the next page of each that is dry or soon will be; a short one when little more is expected."""
         deadline = asyncio.get_running_loop().time() + limits.OPERATION_TIMEOUT_S
         missing = self._expect - self._given
-        what = self._range._replace(limit=_page_size(missing if missing > 0 else self._expect, self._shards))
+        more = sum([part.tombstones for part in self._parts]) // self._shards
+        limit = _page_size(missing if missing > 0 else self._expect, self._shards) + more
+        what = self._range._replace(limit=min(limit, limits.SCAN_RECORDS_MAX))
         parts = [part for part in self._parts if part.is_low(what.limit_of(part.partition))]
         starts = {part.partition: part.start for part in parts}
         pages = await agreed_pages(self._peers, what, starts, deadline, self._known, self._still)
@@ -124,9 +127,9 @@ class BucketScan:
             if page is None:
                 others.append(part)
             else:
-                part.add(zip(page.names, page.listings, strict=True), after(page))
+                part.add(page.names, page.listings, after(page))
         if others:
-            await asyncio.gather(*(part.compare(deadline) for part in others))
+            await asyncio.gather(*(part.compare(what.limit_of(part.partition), deadline) for part in others))
 
 
 def _page_size(expect: int, shards: int) -> int:
@@ -145,6 +148,7 @@ class _PartitionScan:
         self.partition = partition
         self.start = start  # all below was read; of no meaning when it is finished
         self.finished = bool(what.end) and start >= what.end
+        self.tombstones = 0  # that were passed
         self._rows: list[Pair] = []
 
     @property
@@ -154,9 +158,10 @@ class _PartitionScan:
     def is_low(self, page: int) -> bool:
         return len(self._rows) * FEW < page and not self.finished
 
-    def add(self, pairs: Iterable[Pair], until: bytes) -> None:
+    def add(self, names: Sequence[bytes], listings: Sequence[bytes], until: bytes) -> None:
         """What was read up to `until`, b"" = to the end; tombstones have no listing."""
-        self._rows += filter(_listing, pairs)
+        self._rows += compress(zip(names, listings, strict=True), listings)
+        self.tombstones += listings.count(b"")
         self.start = until
         self.finished = not until
 
@@ -172,13 +177,14 @@ class _PartitionScan:
             self.start = name
             self.finished = bool(self._range.end) and name >= self._range.end
 
-    async def compare(self, deadline: float) -> None:
+    async def compare(self, limit: int, deadline: float) -> None:
         """The next page, from whole pages of a majority."""
-        sets, pages = await self._pages(deadline)
+        sets, pages = await self._pages(limit, deadline)
         merged = merge(sets, pages)
-        self.add(await self._resolve(merged.names), merged.until)
+        self.add([name for name, _ in merged.names], await self._resolve(merged.names), merged.until)
 
-    async def _resolve(self, names: Sequence[tuple[bytes, bytes | None]]) -> list[Pair]:
+    async def _resolve(self, names: Sequence[tuple[bytes, bytes | None]]) -> list[bytes]:
+        """Their listings."""
         disputed = [name for name, listing in names if listing is None]
         values: dict[bytes, bytes] = {}
         for i in range(0, len(disputed), READS_AT_ONCE):
@@ -187,17 +193,18 @@ class _PartitionScan:
                 *(self._read(RegisterKey(self._range.bucket, self._range.space, name)) for name in some)
             )
             values.update((name, value.listing) for name, value in zip(some, found, strict=True))
-        settled = ((name, values[name] if listing is None else listing) for name, listing in names)
-        return [(name, listing) for name, listing in settled if listing]
+        return [values[name] if listing is None else listing for name, listing in names]
 
-    async def _pages(self, deadline: float) -> tuple[tuple[tuple[NodeId, ...], ...], dict[NodeId, RegScanned]]:
+    async def _pages(
+        self, limit: int, deadline: float
+    ) -> tuple[tuple[tuple[NodeId, ...], ...], dict[NodeId, RegScanned]]:
         """One page from at least a majority of the replicas, under one layout view; QuorumLost when there is none
         by then, however slowly they fail to answer."""
         loop = asyncio.get_running_loop()
         while True:
             topology = self._peers.topology
             view = topology.meta_view(self.partition)
-            ask = _Asking(self._peers, view.sets, self._request(view.tag))
+            ask = _Asking(self._peers, view.sets, self._request(view.tag, limit))
             pages = await ask.run(deadline)
             if pages is not None:
                 return view.sets, pages
@@ -209,11 +216,9 @@ class _PartitionScan:
                         await self._peers.refresh(topology)
             await asyncio.sleep(LOST_PAUSE_S)
 
-    def _request(self, tag: int) -> RegScan:
+    def _request(self, tag: int, limit: int) -> RegScan:
         what = self._range
-        return RegScan(
-            self.partition, tag, what.bucket, what.space, self.start, what.end, what.limit_of(self.partition)
-        )
+        return RegScan(self.partition, tag, what.bucket, what.space, self.start, what.end, limit)
 
 
 class _Asking:

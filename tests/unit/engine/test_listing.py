@@ -1,4 +1,4 @@
-"""One scan of a partition: whom it waits for."""
+"""Scans: whom they wait for, and how many rounds deleted keys take."""
 
 from __future__ import annotations
 
@@ -7,11 +7,15 @@ from typing import Any
 
 import pytest
 
+from objstore.engine import listing
 from objstore.engine.listing import _Asking
+from objstore.engine.pages import agreed_pages
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import Space
 from objstore.wire.messages import RegScan, RegStale
+from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
+from tests.unit.repair.rig import body
 
 OWNERS = tuple(NodeId(f"n{i}") for i in range(5))
 REQUEST = RegScan(1, 2, BucketId(bytes(16)), Space.OBJECT, b"", b"", 100)
@@ -42,3 +46,26 @@ def test_who_is_silent_is_not_waited_for_when_the_others_know_a_newer_layout(sil
         assert asking.stale and loop.time() - began < 0.5
 
     run(main, 1)
+
+
+@pytest.mark.parametrize("do_agree", [True, False])
+def test_pages_grow_with_the_tombstones_that_a_list_has_passed(do_agree: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    rounds = 0
+
+    async def counted(*arguments: Any) -> dict[int, Any]:
+        nonlocal rounds
+        rounds += 1
+        return await agreed_pages(*arguments) if do_agree else {}
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6) as sim:
+            engine, keys = sim.engines[0], [f"{number:03}" for number in range(500)]
+            await engine.create_bucket("b")
+            await asyncio.gather(*[engine.put_object("b", key, body(b""), 0, {}) for key in keys])
+            await asyncio.gather(*[engine.delete_object("b", key) for key in keys[:-5]])
+            monkeypatch.setattr(listing, "agreed_pages", counted)
+            monkeypatch.setattr(listing, "PAGE_MIN", 1)
+            assert (await engine.list_objects("b", limit=3)).keys == keys[-5:-2]
+
+    run(main, 1)
+    assert rounds < 12
