@@ -22,6 +22,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
 from gateway import coming
+from gateway.accepting import Listener
 from gateway.app import Begun, Gateway
 from gateway.coming import Coming
 from gateway.handlers.callers import Client
@@ -40,7 +41,6 @@ LINE_BYTES_MAX = 16 * 1024  # request line: a key of 1024 bytes, percent-encoded
 HEADER_BYTES_MAX = 16 * 1024  # one header
 HEADERS_MAX = 256
 READ_BUFFER_BYTES = 64 * 1024  # twice this is read of a body that nobody has asked for yet
-BACKLOG = 1024
 _BUG = "a bug: no ready answer could be made, so the request takes the slower way; please report this"
 _LOOPBACK = ("127.0.0.1", "::1")
 
@@ -388,7 +388,7 @@ def make_server(engine: Engine, settings: GatewaySettings) -> _Server:
 class RunningGateway:
     address: str  # host:port, the real port when 0 was asked for
     _server: _Server
-    _listener: asyncio.Server | None  # None: another process gives it its connections
+    _listener: Listener | None  # None: another process gives it its connections
 
     @property
     def traffic(self) -> Traffic:
@@ -430,12 +430,12 @@ async def serve_gateway(
 ) -> RunningGateway:
     """Listen on host:port (0: any free one). ConfigError if that cannot be."""
     server = make_server(engine, settings)
-    loop = asyncio.get_running_loop()
+    listener = Listener(server, ssl_context)
     try:
-        listener = await loop.create_server(server, host, port, backlog=BACKLOG, ssl=ssl_context)
+        await listener.listen(host, port)
     except OSError as error:
         raise ConfigError(f"cannot listen on {_address(host, port)} ({error.strerror or error})") from error
-    return RunningGateway(_address(*listener.sockets[0].getsockname()[:2]), server, listener)
+    return RunningGateway(_address(*listener.address), server, listener)
 
 
 def _address(host: str, port: int) -> str:
