@@ -1,7 +1,8 @@
 """Shell around the pure rounds of objstore/register: sends, waits, backs off, gives up in time.
 
-Every operation ends within OPERATION_TIMEOUT_S: with its result, with the refusal of a condition at a value
-that is known to be chosen, or with Unavailable. A lost race is retried, never reported as a condition.
+Every operation ends within OPERATION_TIMEOUT_S, once other writes of its key no longer succeed ahead of it: with its
+result, with the refusal of a condition at a value that is known to be chosen, or with Unavailable. A lost race is
+retried, never reported as a condition.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from objstore.engine.peers import Peers
 from objstore.engine.reserving import Reservations
 from objstore.engine.running import Machine, Running
 from objstore.engine.still import Still
-from objstore.engine.turns import Turns
+from objstore.engine.turns import TURN_S, Turns
 from objstore.engine.vouching import Vouching
 from objstore.model import limits
 from objstore.model.clock import ZERO, Ballot, BallotClock
@@ -252,15 +253,21 @@ class Registers:
             await self._reservations.close()
 
     async def _write(self, key: RegisterKey, decide: Decide, deadline: float, *, may_be_short: bool = False) -> Done:
-        has_turn = self._turns.take(key) or await self._turns.wait(key)
+        if not (has_turn := self._turns.take(key)):
+            began = self._clock.monotonic()
+            has_turn = await self._turns.wait(key)
+            deadline += max(0.0, self._clock.monotonic() - began - TURN_S)  # behind writes that succeeded
+        has_succeeded = False
         try:
             with self._convoys as leaving:
                 if leaving is not None:
                     await leaving
-                return await self._race(key, decide, deadline, may_be_short=may_be_short)
+                done = await self._race(key, decide, deadline, may_be_short=may_be_short)
+                has_succeeded = True
+                return done
         finally:
             if has_turn:
-                self._turns.pass_on(key)
+                self._turns.pass_on(key, has_succeeded=has_succeeded)
 
     async def _race(self, key: RegisterKey, decide: Decide, deadline: float, *, may_be_short: bool) -> Done:
         first_accept: int | None = None

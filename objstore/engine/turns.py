@@ -7,11 +7,12 @@ and pay for no lock and no timer.
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from typing import Final
 
 from objstore.model.records import RegisterKey
 
-TURN_S: Final = 1.0  # how long a write waits for those that came before it; then it races with them
+TURN_S: Final = 1.0  # how long a write waits while none of those before it succeeds; then it races with them
 
 
 class Turns:
@@ -19,6 +20,7 @@ class Turns:
 
     def __init__(self) -> None:
         self._waiting: dict[RegisterKey, list[asyncio.Future[None]]] = {}  # of keys whose turn somebody has
+        self._moved_at: dict[RegisterKey, float] = {}  # when a write of it succeeded that others waited for
 
     def take(self, key: RegisterKey) -> bool:
         if key in self._waiting:
@@ -28,11 +30,16 @@ class Turns:
 
     async def wait(self, key: RegisterKey) -> bool:
         """At once after `take` has failed. False: it took too long."""
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        loop = asyncio.get_running_loop()
+        turn: asyncio.Future[None] = loop.create_future()
         waiting = self._waiting[key]
         waiting.append(turn)
         try:
-            await asyncio.wait([turn], timeout=TURN_S)
+            since, moved_at = -inf, loop.time()
+            while not turn.done() and moved_at > since:
+                since = moved_at
+                await asyncio.wait([turn], timeout=since + TURN_S - loop.time())
+                moved_at = self._moved_at.get(key, since)
         except asyncio.CancelledError:
             if turn.done():
                 self.pass_on(key)
@@ -42,8 +49,12 @@ class Turns:
                 waiting.remove(turn)
         return turn.done()
 
-    def pass_on(self, key: RegisterKey) -> None:
+    def pass_on(self, key: RegisterKey, *, has_succeeded: bool = False) -> None:
         if waiting := self._waiting[key]:
             waiting.pop(0).set_result(None)
+            if has_succeeded:
+                self._moved_at[key] = asyncio.get_running_loop().time()
         else:
             del self._waiting[key]
+            if self._moved_at:
+                self._moved_at.pop(key, None)
