@@ -78,6 +78,9 @@ class Sink:
         """It is `busy` while it holds too many."""
         raise NotImplementedError
 
+    def drain(self) -> None:
+        """It is `busy` until it holds no window that could be sent."""
+
     def finish(self) -> None:
         """That was all. It is `busy` until the shard is durable, or no node is left for it."""
         raise NotImplementedError
@@ -157,15 +160,22 @@ class Stream(Sink):
         self._buffered = len(header)
         self._queue: asyncio.Queue[memoryview | None] = asyncio.Queue()
         self._stream: int | None = None
-        self._is_finishing = False
+        self._is_finishing = self._is_draining = False
+        self._unsent = 0  # windows that were put, and not answered yet
         self._waiting: asyncio.Timeout | None = None
         self._pump: asyncio.Task[bool] | None = asyncio.create_task(self._run())  # None: it was stopped
 
     def put(self, window: memoryview) -> None:
         if not self.gave_up:
             self._queue.put_nowait(window)
+            self._unsent, self._is_draining = self._unsent + 1, False
             if self._queue.qsize() > WINDOWS_QUEUED:
                 self._route.busy.sinks.add(self._fragment.shard)
+
+    def drain(self) -> None:
+        if self._unsent and not self.gave_up:
+            self._is_draining = True
+            self._route.busy.sinks.add(self._fragment.shard)
 
     def finish(self) -> None:
         if not self.gave_up:
@@ -213,7 +223,7 @@ class Stream(Sink):
 
     async def _next(self) -> memoryview | None:
         window = await self._queue.get()
-        if not self._is_finishing:
+        if not (self._is_finishing or self._is_draining):
             self._route.busy.end(self._fragment.shard)
         return window
 
@@ -232,6 +242,11 @@ class Stream(Sink):
         while (window := await self._next_or_empty()) is not None:
             await self._ask(self.node, FragWrite(self._stream, offset), window, timeout_s=PUT_TIMEOUT_S)
             offset += len(window)
+            self._unsent -= bool(window)
+            if self._is_draining and not self._unsent:
+                self._is_draining = False
+                self._route.busy.end(self._fragment.shard)
+            del window  # its writer may stand in line for long
         assert offset == self._length
         await self._ask(self.node, FragCommit(self._stream), timeout_s=COMMIT_TIMEOUT_S)
         self._stream = None

@@ -22,6 +22,7 @@ from objstore.codec.envelope import EnvelopeHeader, encode_header, shape_of
 from objstore.codec.erasure import Codec, get_codec
 from objstore.codec.stripes import SegmentShape
 from objstore.codec.windows import Outgoing
+from objstore.engine.admission import Admission, Ticket
 from objstore.engine.convoys import Convoys
 from objstore.engine.exact import ExactReader
 from objstore.engine.peers import Peers
@@ -45,6 +46,7 @@ WINDOW_BYTES = 4 * limits.MIB  # of the body that are coded and sent at once, in
 WIDE_BYTES = 64 * limits.MIB  # the writes of a process share so much for wider windows, which take fewer messages,
 WIDE_S = 0.25  # ... as long as one passes in this time,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much for each node
+CLIENT_S = 0.1  # a window that takes longer to come is of a slow client, for whom others need not wait
 CONVOY_BYTES_MAX = 2 * limits.MIB  # a larger segment waits for no others: it is worth a sync of its own
 FEW_SEGMENTS = 4  # see `Convoys`
 WAITING_TIMES = 4
@@ -77,6 +79,7 @@ class BlobWriter:
 
     def __init__(self, peers: Peers, starved_s: Starved = never_starved) -> None:
         self._peers = peers
+        self._admission = Admission()
         self._convoys = Convoys(FEW_SEGMENTS, WAITING_TIMES, starved_s)
         self._discards: set[asyncio.Task[None]] = set()
         self._writing = 0  # segments
@@ -104,24 +107,47 @@ class BlobWriter:
         update = md5.update if hashed else _ignore
         absent: list[tuple[int, int]] = []
         for segment in range(ref.segments):
-            writer = SegmentWriter(self._peers, ref, segment, codec, label)
             self._writing += 1
             try:
-                self._peers.need_room()
-                for windows in writer.windows(lambda: WIDE_BYTES // self._writing):
-                    await body.fill(windows.cells)
-                    await writer.add(windows, update)
-                absent += [(segment, shard) for shard in await writer.finish(self._convoys)]
+                with self._admission.ticket(ref.segment_length(segment)) as ticket:
+                    await ticket.take(CLIENT_S)
+                    writer = SegmentWriter(self._peers, ref, segment, codec, label)
+                    absent += [(segment, shard) for shard in await self._store(body, writer, ticket, update)]
             except BaseException:
-                await writer.close()
                 self.discard((ref,))
                 raise
             finally:
                 self._writing -= 1
-                writer.forget_errors()
         if absent:
             ref = BlobRef(ref.id, size, codec_name, code.k, code.m, ref.cell_size, ref.segment_size, tuple(absent))
         return ref, md5.digest()
+
+    async def _store(
+        self, body: ExactReader, writer: SegmentWriter, ticket: Ticket, digest: Callable[[Buffer], object]
+    ) -> list[int]:
+        """One segment; returns the shards that are absent. While others wait it takes turns with them, window by
+        window; a slow client fills its next one without a ticket."""
+        try:
+            self._peers.need_room()
+            for windows in writer.windows(lambda: WIDE_BYTES // self._writing):
+                await body.fill(windows.cells)
+                is_quick = ticket.is_held
+                await ticket.take(has_begun=True)
+                await writer.add(windows, digest)
+                if windows.is_last:
+                    break
+                del windows  # else it would stand in line too
+                if ticket.is_wanted:
+                    await writer.drain()
+                    ticket.give_back()
+                if is_quick or ticket.is_held:
+                    await ticket.take(CLIENT_S)
+            return await writer.finish(self._convoys)
+        except BaseException:
+            await writer.close()
+            raise
+        finally:
+            writer.forget_errors()
 
     def discard(self, blobs: tuple[BlobRef, ...]) -> None:
         """Begin to delete fragments of blobs that were never offered to a register, or finally refused by it.
@@ -241,6 +267,14 @@ class SegmentWriter:
             sink.put(window)
         if self._busy.sinks:
             await self._hurry(inf)
+
+    async def drain(self) -> None:
+        """Until the nodes have all that was added, or are given up."""
+        if self._adding is not None:
+            await self._adding
+        for sink in self._sinks:
+            sink.drain()
+        await self._hurry(inf)
 
     async def finish(self, convoys: Convoys) -> list[int]:
         """Make every shard durable; returns those that could not be. Raises when fewer than k+1 are, and in time."""

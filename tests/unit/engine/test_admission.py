@@ -1,0 +1,177 @@
+"""More requests than the nodes can serve in time wait in line, and none fails for it; nobody holds up that line."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from typing import Any
+
+import pytest
+
+from objstore.engine import admission, writing
+from objstore.engine.admission import HELD_S, Admission
+from objstore.model import limits
+from objstore.model.limits import KIB, MIB
+from objstore.node.service import NodeService, _Handler
+from objstore.ports import Buffer, Payload
+from objstore.wire.messages import FragPut, FragRead, FragWrite, Reply
+from tests.sim.cluster import SimCluster
+from tests.sim.loop import run
+from tests.unit.repair.rig import body, get
+
+WINDOW = 64 * KIB
+SMALL, LARGE = 40_000, 5 * WINDOW + 1  # one message for each shard; a stream of six windows
+
+
+@pytest.fixture
+def short_lines(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Four at a time in each."""
+    monkeypatch.setattr(limits, "CELL_SIZE", WINDOW // 4)
+    monkeypatch.setattr(writing, "ONE_SHOT_BYTES_MAX", WINDOW // 4)
+    monkeypatch.setattr(writing, "WINDOW_BYTES", WINDOW)
+    monkeypatch.setattr(writing, "WIDE_BYTES", 0)
+    monkeypatch.setattr(admission, "SMALL_BYTES_MAX", WINDOW)
+    for name in ("WEIGHT_MIN", "WEIGHT_MAX"):
+        monkeypatch.setattr(admission, name, WINDOW)
+    for name in ("SMALL_LINE_BYTES", "LARGE_LINE_BYTES"):
+        monkeypatch.setattr(admission, name, 4 * WINDOW)
+
+
+def with_cluster(case: Callable[[SimCluster], Coroutine[Any, Any, None]]) -> None:
+    async def main() -> None:
+        async with SimCluster(2, nodes=8, repairer_count=1) as sim:
+            await sim.engines[0].create_bucket("b")
+            sim.loop.kill("repairer1")
+            await case(sim)
+            for one in (sim.engines[0]._writer._admission, sim.engines[0]._reader._admission):
+                assert one._small.free == one._large.free == 4 * WINDOW
+
+    run(main, 2)
+
+
+def slow_down(node: NodeService, each_s: float) -> None:
+    """Its disk does one thing at a time."""
+    disk = asyncio.Lock()
+
+    def slowly(handler: _Handler) -> _Handler:
+        async def handle(request: Any, payload: Buffer) -> tuple[Reply, Payload]:
+            if payload or isinstance(request, FragRead):
+                async with disk:
+                    await asyncio.sleep(each_s)
+            return await handler(request, payload)
+
+        return handle
+
+    for kind in (FragPut, FragWrite, FragRead):
+        node._quick.pop(kind, None)
+        node._handlers[kind] = slowly(node._handlers[kind])
+
+
+def nodes_of(sim: SimCluster) -> Iterator[NodeService]:
+    return (machine.service for machine in sim.machines if machine.service is not None)
+
+
+async def put(sim: SimCluster, key: str, data: bytes) -> None:
+    info = await sim.engines[0].put_object("b", key, body(data), len(data), {})
+    assert not info.blobs[0].absent
+
+
+@pytest.mark.parametrize("size", [SMALL, LARGE])
+def test_more_writes_and_reads_than_the_nodes_could_serve_in_time_all_succeed(short_lines: None, size: int) -> None:
+    async def case(sim: SimCluster) -> None:
+        for node in nodes_of(sim):
+            slow_down(node, 0.1)
+        datas = [sim.random.randbytes(size) for _ in range(100)]
+        await asyncio.gather(*[put(sim, str(number), data) for number, data in enumerate(datas)])
+        assert await asyncio.gather(*[get(sim.engines[0], "b", str(number)) for number in range(100)]) == datas
+
+    with_cluster(case)
+
+
+def test_large_writes_take_turns_and_a_small_one_waits_for_none_of_them(short_lines: None) -> None:
+    async def case(sim: SimCluster) -> None:
+        for node in nodes_of(sim):
+            slow_down(node, 0.05)
+        taken: list[int] = []
+
+        async def told(number: int) -> AsyncIterator[bytes]:
+            async for chunk in body(bytes(LARGE), WINDOW):
+                taken.append(number)
+                yield chunk
+
+        large = asyncio.gather(*[sim.engines[0].put_object("b", str(n), told(n), LARGE, {}) for n in range(20)])
+        await asyncio.sleep(0.1)
+        await put(sim, "small", bytes(SMALL))
+        assert len(set(taken)) < 20
+        await large
+        assert len(set(taken[:25])) == 20
+
+    with_cluster(case)
+
+
+def test_clients_that_stand_still_hold_up_nobody(short_lines: None) -> None:
+    async def case(sim: SimCluster) -> None:
+        loop, go_on = asyncio.get_running_loop(), asyncio.Event()
+
+        async def halting(after: int) -> AsyncIterator[bytes]:
+            yield bytes(after)
+            await go_on.wait()
+            yield bytes(LARGE - after)
+
+        halts = [1, WINDOW + 1] * 6
+        slow = [sim.engines[0].put_object("b", str(n), halting(at), LARGE, {}) for n, at in enumerate(halts)]
+        tasks, began = list(map(asyncio.ensure_future, slow)), loop.time()
+        await asyncio.sleep(0.05)
+        await put(sim, "quick", bytes(LARGE))
+        assert loop.time() - began < HELD_S
+        for task in tasks[:4]:
+            task.cancel()
+        go_on.set()
+        await asyncio.gather(*tasks[4:])
+
+    with_cluster(case)
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_node_that_fails_while_writes_take_turns_costs_none_of_them(short_lines: None, hangs: bool) -> None:
+    async def case(sim: SimCluster) -> None:
+        for node in nodes_of(sim):
+            slow_down(node, 0.02)
+        datas = [sim.random.randbytes(LARGE) for _ in range(12)]
+        writes = asyncio.gather(*[put(sim, str(number), data) for number, data in enumerate(datas)])
+        await asyncio.sleep(0.5)
+        assert not writes.done()
+        sim.kill(sim.machines[0], dark=hangs)
+        await writes
+        assert [await get(sim.engines[0], "b", str(number)) for number in range(12)] == datas
+
+    with_cluster(case)
+
+
+@pytest.mark.parametrize("when", ["in line", "as it gets its turn"])
+def test_who_is_cancelled_leaves_his_place_to_the_next(when: str) -> None:
+    async def main() -> None:
+        line, loop = Admission(), asyncio.get_running_loop()
+        holders = [line.ticket(64 * MIB) for _ in range(admission.LARGE_LINE_BYTES // admission.WEIGHT_MAX)]
+        for ticket in holders:
+            await ticket.take()
+
+        async def use() -> None:
+            with line.ticket(64 * MIB) as ticket:
+                await ticket.take()
+
+        began, first = loop.time(), asyncio.create_task(use())
+        await asyncio.sleep(0.01)
+        second = asyncio.create_task(use())
+        await asyncio.sleep(0.01)
+        assert not first.done() and holders[0].is_wanted
+        if when == "in line":
+            first.cancel()
+        holders[0].give_back()
+        first.cancel()
+        await second
+        assert first.cancelled() and loop.time() - began < HELD_S and not holders[1].is_wanted
+        await asyncio.sleep(HELD_S)
+        assert line._large.free == admission.LARGE_LINE_BYTES, "all have lapsed"
+
+    run(main, 0)
