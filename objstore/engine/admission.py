@@ -39,7 +39,7 @@ class Admission:
 class _Line:
     def __init__(self, free: int) -> None:
         self.free = free
-        self.begun: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # come first: they have their memory
+        self.begun: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # have had their turn, and lost it
         self.new: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
 
     def let_in(self) -> None:
@@ -74,14 +74,14 @@ class Ticket:
         """Others wait."""
         return bool(self._line.begun or self._line.new)
 
-    async def take(self, for_s: float = HELD_S, *, has_begun: bool = False) -> None:
-        """Wait for it, unless it is held; it lapses so long after that."""
+    async def take(self, for_s: float = HELD_S, *, again: bool = False) -> None:
+        """Wait for it, unless it is held; it lapses so long after that. `again`: it has lapsed, and goes first."""
         line, loop = self._line, asyncio.get_running_loop()
         if self._lapse is not None:
             self._lapse.cancel()
         if not self.is_held:
             turn: asyncio.Future[None] = loop.create_future()
-            (line.begun if has_begun else line.new).append((self, turn))
+            (line.begun if again else line.new).append((self, turn))
             line.let_in()
             await turn
         self._lapse = loop.call_later(for_s, self.give_back)

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import pad, shape_for
 from objstore.codec.windows import open_window, window_length
-from objstore.engine.admission import Admission
+from objstore.engine.admission import Admission, Ticket
 from objstore.engine.cache import KEEP_S, REST_S, BlobCache, cut
 from objstore.engine.peers import Peers
 from objstore.engine.tasks import Bell
@@ -127,7 +127,7 @@ class BlobReader:
         began = loop.time()
         with self._admission.ticket(end - start) as ticket:
             await ticket.take()
-            buffers = await source.read(start, end - start)
+            buffers = await source.read(start, end - start, ticket)
         now = loop.time()
         if end - start >= batch_bytes:
             self._in_time = int((end - start) * WIDE_S / max(now - began, _LEAST_S))
@@ -195,16 +195,18 @@ class SegmentSource:
         self._failed: set[tuple[int, NodeId]] = set()  # shards a holder did not give
         self._corrupt: set[tuple[int, NodeId]] = set()  # ... because they did not verify
 
-    async def read(self, offset: int, length: int) -> list[Buffer]:
-        """Bytes [offset, offset+length) of the segment, as buffers in order."""
+    async def read(self, offset: int, length: int, ticket: Ticket) -> list[Buffer]:
+        """Bytes [offset, offset+length) of the segment, as buffers in order. The ticket goes if shards lack."""
         ranges = self.shape.covering(offset, length)
         first, last = ranges[0].stripe, ranges[-1].stripe
         wanted = sorted({piece.shard for piece in ranges})
-        cells = await self._data_cells(wanted, first, last)
+        cells = await self._data_cells(wanted, first, last, ticket)
         return [cells[piece.shard][piece.stripe - first][piece.start : piece.start + piece.length] for piece in ranges]
 
-    async def _data_cells(self, wanted: Sequence[int], first: int, last: int) -> dict[int, list[memoryview]]:
-        got = await self._gather(wanted, first, last)
+    async def _data_cells(
+        self, wanted: Sequence[int], first: int, last: int, ticket: Ticket
+    ) -> dict[int, list[memoryview]]:
+        got = await self._gather(wanted, first, last, ticket)
         missing = [shard for shard in wanted if shard not in got]
         if missing:
             got.update(await self._rebuilt(got, missing, first, last))
@@ -229,7 +231,9 @@ class SegmentSource:
             return work()
         return await asyncio.get_running_loop().run_in_executor(None, work)
 
-    async def _gather(self, wanted: Sequence[int], first: int, last: int) -> dict[int, list[memoryview]]:
+    async def _gather(
+        self, wanted: Sequence[int], first: int, last: int, ticket: Ticket
+    ) -> dict[int, list[memoryview]]:
         """Cells of stripes first..last of the wanted shards, or of any k shards when some cannot be had."""
         k, loop = self.ref.k, asyncio.get_running_loop()
         asking = _Asking(self, self._peers, wanted, first, last)
@@ -250,6 +254,8 @@ class SegmentSource:
                 short = asking.launch_spares(k - len(got) - (0 if late else len(pending)))
                 if short > 0 and looks < LOOKS_MAX and loop.time() < deadline:
                     # shards are not where they should be, or are on the move: ask everybody, then again
+                    if len(got) + sum([any(map(self._peers.is_up, self.candidates(s))) for s in pending]) < k:
+                        ticket.give_back()  # they are not just late: reads of other objects need not wait for this
                     if looks:
                         await asyncio.sleep(LOOK_AGAIN_S * looks)
                     await self._locate_all(everybody=looks > 0)

@@ -126,13 +126,15 @@ class BlobWriter:
         self, body: ExactReader, writer: SegmentWriter, ticket: Ticket, digest: Callable[[Buffer], object]
     ) -> list[int]:
         """One segment; returns the shards that are absent. While others wait it takes turns with them, window by
-        window; a slow client fills its next one without a ticket."""
+        window: a quick client stands in line before he fills one, a slow one afterwards."""
+        now = asyncio.get_running_loop().time
         try:
             self._peers.need_room()
             for windows in writer.windows(lambda: WIDE_BYTES // self._writing):
+                had_turn, began = ticket.is_held, now()
                 await body.fill(windows.cells)
-                is_quick = ticket.is_held
-                await ticket.take(has_begun=True)
+                is_quick = now() - began < CLIENT_S
+                await ticket.take(again=had_turn)
                 await writer.add(windows, digest)
                 if windows.is_last:
                     break
@@ -142,7 +144,7 @@ class BlobWriter:
                     ticket.give_back()
                 if is_quick or ticket.is_held:
                     await ticket.take(CLIENT_S)
-            return await writer.finish(self._convoys)
+            return await writer.finish(self._convoys, ticket)
         except BaseException:
             await writer.close()
             raise
@@ -276,7 +278,7 @@ class SegmentWriter:
             sink.drain()
         await self._hurry(inf)
 
-    async def finish(self, convoys: Convoys) -> list[int]:
+    async def finish(self, convoys: Convoys, ticket: Ticket) -> list[int]:
         """Make every shard durable; returns those that could not be. Raises when fewer than k+1 are, and in time."""
         loop = asyncio.get_running_loop()
         streams = Stream in map(type, self._sinks)  # those have taken their time already
@@ -285,6 +287,8 @@ class SegmentWriter:
             if leaving is not None:
                 await leaving
             absent = await self._finish_sinks(deadline)
+        if self._is_short(absent):  # those in line would learn it too late
+            ticket.give_back()
         if absent:
             await self._second_chances(absent, deadline)
         if self._is_short(absent):

@@ -34,7 +34,7 @@ class Answer(msgspec.Struct, frozen=True):
 def send(folder: Folder, command: Command, *, timeout_s: float) -> str:
     """What the supervisor did, in one sentence; InvalidRequest with its reason if it refused.
 
-    `timeout_s` does not run while a member starts: the supervisor knows how long that may take."""
+    `timeout_s` does not run while that member starts: the supervisor knows how long that may take."""
     state = folder.running()
     request = folder.commands / f"{time.time_ns():020d}-{os.getpid()}.request"
     draft = request.with_suffix(".draft")
@@ -44,7 +44,9 @@ def send(folder: Folder, command: Command, *, timeout_s: float) -> str:
     deadline = time.monotonic() + timeout_s
     while not reply.exists():
         now = time.monotonic()
-        if (seen := folder.read_state()) and any(member.condition == "starting" for member in seen.members):
+        if (seen := folder.read_state()) and any(
+            (m.name, m.condition) == (command.name, "starting") for m in seen.members
+        ):
             deadline = now + timeout_s
         if now > deadline or not is_alive(state.pid, state.ticks):
             request.unlink(missing_ok=True)

@@ -10,7 +10,10 @@ import pytest
 
 from objstore.engine import admission, writing
 from objstore.engine.admission import HELD_S, Admission
+from objstore.engine.exact import ExactReader
 from objstore.model import limits
+from objstore.model.errors import QuorumLost
+from objstore.model.ids import BlobId
 from objstore.model.limits import KIB, MIB
 from objstore.node.service import NodeService, _Handler
 from objstore.ports import Buffer, Payload
@@ -144,6 +147,47 @@ def test_a_node_that_fails_while_writes_take_turns_costs_none_of_them(short_line
         sim.kill(sim.machines[0], dark=hangs)
         await writes
         assert [await get(sim.engines[0], "b", str(number)) for number in range(12)] == datas
+
+    with_cluster(case)
+
+
+def test_uploads_that_were_slow_once_do_not_pass_new_ones(short_lines: None) -> None:
+    async def case(sim: SimCluster) -> None:
+        for node in nodes_of(sim):
+            slow_down(node, 0.05)
+
+        async def halting() -> AsyncIterator[bytes]:
+            for _ in range(12):
+                await asyncio.sleep(2 * writing.CLIENT_S)
+                yield bytes(WINDOW)
+
+        puts = [sim.engines[0].put_object("b", str(number), halting(), 12 * WINDOW, {}) for number in range(12)]
+        slow = list(map(asyncio.ensure_future, puts))
+        await asyncio.sleep(1.0)
+        await put(sim, "new", bytes(2 * WINDOW))
+        assert not any(task.done() for task in slow)
+        await asyncio.gather(*slow)
+
+    with_cluster(case)
+
+
+def test_requests_that_lack_nodes_do_not_hold_up_the_line(short_lines: None) -> None:
+    async def case(sim: SimCluster) -> None:
+        engine, loop = sim.engines[0], asyncio.get_running_loop()
+        blobs = (await engine.put_object("b", "k", body(bytes(SMALL)), SMALL, {})).blobs
+        for machine in sim.machines[3:]:
+            sim.kill(machine)
+        label = writing.BlobLabel(engine._writer.cluster_id, bytes(16), "b", b"k", 0, {})
+
+        async def read() -> None:
+            await anext(engine._reader.read(blobs, 0, SMALL))
+
+        async def write() -> None:
+            await engine._writer.write(ExactReader(body(bytes(SMALL))), SMALL, BlobId(sim.random.randbytes(16)), label)
+
+        began = loop.time()
+        ends = await asyncio.gather(*[one() for one in (read, write) * 40], return_exceptions=True)
+        assert {type(end) for end in ends} == {QuorumLost} and loop.time() - began < limits.OPERATION_TIMEOUT_S + 1
 
     with_cluster(case)
 

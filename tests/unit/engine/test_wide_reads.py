@@ -70,10 +70,10 @@ def with_rig(monkeypatch: pytest.MonkeyPatch) -> Callable[[Case], None]:
             await engine.create_bucket("b")
             rig = Rig(sim, (await engine.put_object("b", "k", body(data), SIZE, {})).blobs, data)
 
-            async def watched(source: SegmentSource, offset: int, length: int) -> Any:
+            async def watched(source: SegmentSource, offset: int, length: int, ticket: Any) -> Any:
                 rig.fetched.append((source.segment, offset, round(length / BATCH, 1)))
                 await asyncio.sleep(rig.delay_s)
-                return await read(source, offset, length)
+                return await read(source, offset, length, ticket)
 
             monkeypatch.setattr(SegmentSource, "read", watched)
             await rig.read(0, BATCH)  # it learns how fast nodes are
