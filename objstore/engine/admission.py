@@ -28,7 +28,7 @@ class Admission:
     """Of the writes of a process, or of its reads."""
 
     def __init__(self) -> None:
-        self._small, self._large = _Line(SMALL_LINE_BYTES), _Line(LARGE_LINE_BYTES)
+        self._small, self._large = Line(SMALL_LINE_BYTES), Line(LARGE_LINE_BYTES)
 
     def ticket(self, size: int) -> Ticket:
         """For a body of so many bytes. It is not held yet."""
@@ -36,7 +36,9 @@ class Admission:
         return Ticket(line, min(max(size, WEIGHT_MIN), WEIGHT_MAX))
 
 
-class _Line:
+class Line:
+    """`free`: the weight of all tickets that may be held at a time."""
+
     def __init__(self, free: int) -> None:
         self.free = free
         self.begun: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # have had their turn, and lost it
@@ -57,7 +59,7 @@ class _Line:
 class Ticket:
     """Use it in a `with`, at the end of which it is given back."""
 
-    def __init__(self, line: _Line, weight: int) -> None:
+    def __init__(self, line: Line, weight: int) -> None:
         self.weight = weight
         self.is_held = False
         self._line = line

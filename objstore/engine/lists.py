@@ -10,6 +10,7 @@ import asyncio
 from bisect import bisect_left
 from itertools import dropwhile
 
+from objstore.engine.admission import Line, Ticket
 from objstore.engine.buckets import Buckets
 from objstore.engine.keystate import NULL, shown_checksum, shown_id, state_of
 from objstore.engine.listing import BucketScan, Pair
@@ -22,6 +23,8 @@ from objstore.register.change import body_of
 from objstore.register.scan import FLAT, Rollup
 
 READS_AT_ONCE = 64  # keys with several versions
+LISTS_AT_ONCE = 16  # with more a turn of the loop is so long that nodes seem late, and all of them are asked
+LIST_S = 0.5  # others do not wait for one that takes longer
 FEW = 16  # listings decoded beyond those that are missing, as some may be hidden
 _END = "end"  # in a marker: no version of the key follows
 
@@ -30,6 +33,7 @@ class Lists:
     def __init__(self, registers: Registers, buckets: Buckets) -> None:
         self._registers = registers
         self._buckets = buckets
+        self._line = Line(LISTS_AT_ONCE)
 
     async def objects(
         self,
@@ -43,10 +47,9 @@ class Lists:
         bucket = await self._buckets.get(bucket_name, fresh=True)
         lead, start, rollup = prefix.encode(), after.encode(), _rollup(prefix, delimiter)
         first = max(lead, _after_token(start, lead, rollup)) if start else lead
-        scan = self._registers.scan(
-            bucket.id, Space.OBJECT, start=first, end=after_prefix(lead), expect=limit + 1, rollup=rollup
-        )
-        return await _page(scan, limit, rollup)
+        with Ticket(self._line, 1) as ticket:
+            await ticket.take(LIST_S)
+            return await _page(self._scan(bucket.id, first, lead, limit, rollup), limit, rollup)
 
     async def versions(
         self,
@@ -66,9 +69,18 @@ class Lists:
         first = lead
         if start:
             first = max(lead, start if after_version else _after_token(start, lead, rollup))
-        scan = self._registers.scan(
-            bucket.id, Space.OBJECT, start=first, end=after_prefix(lead), expect=limit + 1, rollup=rollup
-        )
+        with Ticket(self._line, 1) as ticket:
+            await ticket.take(LIST_S)
+            scan = self._scan(bucket.id, first, lead, limit, rollup)
+            return await self._version_page(scan, bucket.id, limit, rollup, start, after_version)
+
+    def _scan(self, bucket: BucketId, first: bytes, lead: bytes, limit: int, rollup: Rollup) -> BucketScan:
+        end = after_prefix(lead)
+        return self._registers.scan(bucket, Space.OBJECT, start=first, end=end, expect=limit + 1, rollup=rollup)
+
+    async def _version_page(
+        self, scan: BucketScan, bucket: BucketId, limit: int, rollup: Rollup, start: bytes, after_version: str
+    ) -> VersionPage:
         page = VersionPage([], [], False)
         last: tuple[bytes, list[VersionEntry] | None] = (b"", None)  # key or common prefix that the page ends with
 
@@ -76,7 +88,7 @@ class Lists:
             marker = _marker(last[1], page.entries[-1]) if last[1] else ""
             return VersionPage(page.entries, page.prefixes, limit > 0, last[0].decode(), marker)
 
-        while batch := await self._batch(scan, bucket.id, rollup):
+        while batch := await self._batch(scan, bucket, rollup):
             for name, versions in batch:
                 if versions is None:
                     if len(page.entries) + len(page.prefixes) >= limit:

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from objstore.engine import admission, writing
+from objstore.engine import admission, listing, lists, writing
 from objstore.engine.admission import HELD_S, Admission
 from objstore.engine.exact import ExactReader
+from objstore.engine.pages import agreed_pages
 from objstore.model import limits
 from objstore.model.errors import QuorumLost
 from objstore.model.ids import BlobId
@@ -190,6 +191,27 @@ def test_requests_that_lack_nodes_do_not_hold_up_the_line(short_lines: None) -> 
         assert {type(end) for end in ends} == {QuorumLost} and loop.time() - began < limits.OPERATION_TIMEOUT_S + 1
 
     with_cluster(case)
+
+
+def test_few_lists_are_made_at_a_time(short_lines: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    at_once, most = 0, 0
+
+    async def counted(*arguments: Any) -> Any:
+        nonlocal at_once, most
+        at_once += 1
+        most = max(most, at_once)
+        await asyncio.sleep(0.05)
+        at_once -= 1
+        return await agreed_pages(*arguments)
+
+    async def case(sim: SimCluster) -> None:
+        engine = sim.engines[0]
+        await put(sim, "k", bytes(SMALL))
+        monkeypatch.setattr(listing, "agreed_pages", counted)
+        await asyncio.gather(*[one("b") for one in (engine.list_objects, engine.list_versions) * 30])
+
+    with_cluster(case)
+    assert most == lists.LISTS_AT_ONCE
 
 
 @pytest.mark.parametrize("when", ["in line", "as it gets its turn"])
