@@ -11,6 +11,7 @@ from typing import TextIO
 from objstore.local.folder import MemberState
 
 ROLES = ("coordinator", "node", "repairer", "gateway")
+NOT_READY = "not ready yet"  # how the supervisor begins to say what a member is waiting for
 
 
 def is_terminal(stream: TextIO) -> bool:
@@ -54,7 +55,7 @@ class StartProgress:
         ready = [member for member in members if member.condition == "ready"]
         if len(ready) < len(members):
             told = [(one.name, self._members[one.name][1]) for one in members]
-            late = [f"   {name} {text}" for name, text in told if text.startswith("not ready")]
+            late = [f"   {name}{text.removeprefix(NOT_READY)}" for name, text in told if text.startswith(NOT_READY)]
             return f"  {role:<12} {names:<8} starting   {len(ready)} of {len(members)}{''.join(late[:1])}"
         where = members[0].address if len(members) == 1 else f"{len(members)} processes"
         return f"  {role:<12} {names:<8} ready      {self._seconds[role]:.1f} s   {where}"

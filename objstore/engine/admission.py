@@ -5,7 +5,7 @@ as failed, and what was done is thrown away. Who waits here has no call under wa
 
 Small bodies have a line of their own, so that they do not wait behind large ones. A ticket *lapses*: who holds it for
 long is waiting for a client, or for nodes that do not answer, and keeps nothing busy. Nothing here decides what becomes
-of a request.
+of a request. Lists have a `Line` of their own (`engine/lists.py`).
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ class Admission:
 
 
 class Line:
-    """`free`: the weight of all tickets that may be held at a time."""
+    """`free`: the weight that can still be let in; at first, that of all tickets that may be held at a time."""
 
     def __init__(self, free: int) -> None:
         self.free = free
-        self.begun: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # have had their turn, and lost it
+        self.again: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # have had their turn, and lost it
         self.new: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
 
     def let_in(self) -> None:
-        while waiting := self.begun or self.new:
+        while waiting := self.again or self.new:
             ticket, turn = waiting[0]
             if not turn.cancelled():
                 if ticket.weight > self.free:
@@ -74,7 +74,7 @@ class Ticket:
     @property
     def is_wanted(self) -> bool:
         """Others wait."""
-        return bool(self._line.begun or self._line.new)
+        return bool(self._line.again or self._line.new)
 
     async def take(self, for_s: float = HELD_S, *, again: bool = False) -> None:
         """Wait for it, unless it is held; it lapses so long after that. `again`: it has lapsed, and goes first."""
@@ -83,7 +83,7 @@ class Ticket:
             self._lapse.cancel()
         if not self.is_held:
             turn: asyncio.Future[None] = loop.create_future()
-            (line.begun if again else line.new).append((self, turn))
+            (line.again if again else line.new).append((self, turn))
             line.let_in()
             await turn
         self._lapse = loop.call_later(for_s, self.give_back)

@@ -51,7 +51,7 @@ def rebuild_index(disk: Disk, kv: KV, cluster_id: str, partitions: int) -> Rebui
     for number in numbers:
         result.volumes += 1
         logger.info(
-            "The index is made anew: reading volume %d of %d; %d fragments so far",
+            "Reading volume %d of %d to make the index anew; %d fragments so far",
             result.volumes,
             len(numbers),
             result.fragments + len(batch),
