@@ -69,7 +69,7 @@ class Gateway:
         self.engine = engine
         self.settings = settings
         self.draining = False
-        self.traffic = Traffic()
+        self.traffic = Traffic(waiting=engine.admission.waiting)
         self._signing_keys = SigningKeys()
         self._plain = PlainRequests(settings, self._signing_keys)
         self._ready = ReadyAnswers(engine, settings)

@@ -10,9 +10,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Mappin
 from math import inf
 from typing import Protocol, TypeAlias
 
+from objstore.engine.admission import Admission
 from objstore.engine.sealing import Renew, Sealing, Unseal
 from objstore.engine.types import (
     ALWAYS,
+    BucketEntry,
     BucketInfo,
     Deleted,
     ObjectInfo,
@@ -57,6 +59,8 @@ class IdentityStore(Protocol):
 
 
 class Engine(Protocol):
+    admission: Admission
+
     async def reach(self) -> Reach:
         """Why reads and writes would fail now: found out, not assumed."""
 
@@ -75,7 +79,7 @@ class Engine(Protocol):
 
     async def delete_bucket(self, name: str) -> None: ...
 
-    async def list_buckets(self) -> list[BucketInfo]: ...
+    async def bucket_entries(self) -> list[BucketEntry]: ...
 
     async def put_object(
         self,

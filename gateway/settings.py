@@ -29,7 +29,6 @@ class GatewaySettings:
     room_bytes: int = 0  # for `gateway.ready`, if that is more than it has anyway
     requests_max: int = 1024  # in flight; beyond it a request is answered 503 SlowDown at once
     default_checksum: str | None = "crc64nvme"  # computed and stored when a client names none, as AWS does
-    deletes_at_once: int = 32  # of one DeleteObjects request
     body_idle_s: float = 60.0  # without a byte of a request body: RequestTimeout
     send_idle_s: float = 60.0  # for the client to take a MiB or so of a response body, else the connection is dropped
     keep_alive_s: float = 75.0  # an idle connection

@@ -25,7 +25,7 @@ from objstore.model.tagging import BucketTags
 async def list_buckets(call: Call) -> web.StreamResponse:
     params = listing.buckets_params(call.target.query)
     region = call.settings.region
-    found = await call.engine.list_buckets() if params.region in ("", region) else []
+    found = await call.engine.bucket_entries() if params.region in ("", region) else []
     page, token = listing.buckets_page(params, found)
     return xml(answers.list_buckets(page, token, params, OWNER, region))
 

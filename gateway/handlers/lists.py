@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from aiohttp import web
+from msgspec import structs
 
 from gateway.handlers.call import Call
 from gateway.handlers.downloads import long_xml
@@ -64,7 +65,8 @@ async def list_parts(call: Call) -> web.StreamResponse:
     )
     check_upload_key(call, page.sealed)
     if page.sealed is not None and page.sealed.kind == BY_CLIENT and encryption.customer_key(call.headers) is None:
-        page = replace(page, parts=[replace(part, headers={}) for part in page.parts])  # checksums of plain bytes
+        parts = [structs.replace(part, headers={}) for part in page.parts]  # checksums of plain bytes
+        page = replace(page, parts=parts)
     if params.limit == 0:
         page = replace(page, parts=[], truncated=False, next_after=0)
     headers = await abort_headers(call, params.upload_id)

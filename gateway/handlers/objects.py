@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from itertools import chain
+from typing import TypeAlias
 
 from aiohttp import web
 
@@ -31,8 +33,11 @@ from gateway.s3.names import check_key
 from gateway.s3.payload import Payload
 from gateway.s3.reads import check_stranger, describe, version_headers
 from gateway.s3.router import check_version_id
+from objstore.engine.admission import Ticket
 from objstore.engine.tasks import apart
 from objstore.model.errors import ObjstoreError
+
+_Result: TypeAlias = answers.Deleted | answers.DeleteFailure
 
 
 def written_headers(etag: str, stored: Mapping[str, str]) -> dict[str, str]:
@@ -108,19 +113,37 @@ async def delete_objects(call: Call) -> web.StreamResponse:
         text = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*"
         raise S3Error("InvalidRequest", text)
     await call.access.check_deletes(call.bucket)
-    wanted = parse_delete(await read_document(call))
-    await call.engine.get_bucket(call.bucket)
-    return xml(answers.delete_result(await apart(_delete_all(call, wanted.entries)), wanted.quiet))
+    document = await read_document(call)
+    with call.engine.admission.to_delete(len(document)) as ticket:
+        await ticket.take()
+        wanted = parse_delete(document)
+        began = call.settings.clock.monotonic()
+        await call.engine.get_bucket(call.bucket)
+        results = await apart(_delete_all(call, wanted.entries, ticket, began))
+    return xml(answers.delete_result(results, wanted.quiet))
 
 
-async def _delete_all(call: Call, entries: Sequence[DeleteEntry]) -> list[answers.Deleted | answers.DeleteFailure]:
+async def _delete_all(call: Call, entries: Sequence[DeleteEntry], ticket: Ticket, began: float) -> list[_Result]:
     """Versions of one key go one after the other: all are in one register, and many changes of it at once would only be
     in each other's way."""
-    gate = asyncio.Semaphore(call.settings.deletes_at_once)
-    turns = {entry.key: asyncio.Lock() for entry in entries}
+    by_key: dict[str, list[int]] = {}
+    for place, entry in enumerate(entries):
+        by_key.setdefault(entry.key, []).append(place)
+    ticket.lighten(len(by_key))
+    left = iter(by_key.values())
+    results: dict[int, _Result] = {}
+
+    async def work() -> None:
+        for place in chain.from_iterable(left):
+            results[place] = await _delete_one(call, entries[place], began)
+            if isinstance(results[place], answers.Deleted):
+                ticket.note_progress()
+            await asyncio.sleep(0)  # a key that never was takes no waiting
+
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(_delete_one(call, entry, gate, turns[entry.key])) for entry in entries]
-    return [task.result() for task in tasks]
+        for _ in range(ticket.weight):
+            group.create_task(work())
+    return [results[place] for place in range(len(entries))]
 
 
 def _names_a_digest(headers: Mapping[str, str]) -> bool:
@@ -135,18 +158,16 @@ async def _check_delete(call: Call, entry: DeleteEntry) -> None:
         await call.access.check(actions.of_object("BypassGovernanceRetention", call.bucket, entry.key))
 
 
-async def _delete_one(
-    call: Call, entry: DeleteEntry, gate: asyncio.Semaphore, turn: asyncio.Lock
-) -> answers.Deleted | answers.DeleteFailure:
+async def _delete_one(call: Call, entry: DeleteEntry, began: float) -> _Result:
     try:
         check_key(entry.key)
         check_version_id(entry.version_id)
         await _check_delete(call, entry)
         condition = entry_condition(entry.etag, entry.size, entry.modified)
-        async with turn, gate:
-            did = await call.engine.delete_object(
-                call.bucket, entry.key, entry.version_id, condition=condition, bypass=locks.bypasses(call.headers)
-            )
+        bypass = locks.bypasses(call.headers)
+        did = await call.engine.delete_object(
+            call.bucket, entry.key, entry.version_id, condition=condition, bypass=bypass, came_at=began
+        )
     except (S3Error, ObjstoreError) as error:
         mapped = as_s3_error(error, call.trace)
         return answers.DeleteFailure(entry.key, mapped.code, mapped.message, entry.version_id)

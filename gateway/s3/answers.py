@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from email.utils import format_datetime
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, repeat
 from typing import NamedTuple
 
 from gateway.s3.acls import GROUPS, PRIVATE, Grants
@@ -27,13 +27,14 @@ from gateway.s3.listing import (
 from gateway.s3.owners import Owner
 from gateway.s3.target import percent_encode, percent_encode_paths
 from gateway.s3.xml import document, element, escape, escape_all, representable
-from objstore.engine.types import BucketInfo, ObjectPage, PartPage, UploadPage, VersionEntry, VersionPage
+from objstore.engine.types import BucketEntry, ObjectPage, PartPage, UploadPage, VersionEntry, VersionPage
 from objstore.model.records import ListEntry
 
 _STORAGE_CLASS = "<StorageClass>STANDARD</StorageClass>"
 # Dates are put together from these and their day: a `datetime` for each key would be half the cost of a list.
 _SECONDS = tuple(f"{second:02}" for second in range(60))
 _MINUTES = tuple(f"{hour:02}:{minute:02}:" for hour in range(24) for minute in range(60))
+_CHECKSUMS = tuple((header_name(algorithm), "Checksum" + algorithm.upper()) for algorithm in ALGORITHMS)
 _XSI = "http://www.w3.org/2001/XMLSchema-instance"
 
 
@@ -81,16 +82,13 @@ def _iso_day(day: int) -> str:
     return datetime.fromtimestamp(86400 * day, UTC).isoformat()[:11]
 
 
-def list_buckets(buckets: Sequence[BucketInfo], token: str, params: BucketsParams, owner: Owner, region: str) -> bytes:
-    entries = "".join(
-        "<Bucket>"
-        + element("Name", bucket.name)
-        + element("CreationDate", iso_date(bucket.created_ms))
-        + element("BucketRegion", region)
-        + "</Bucket>"
-        for bucket in buckets
-    )
-    content = f"{_owner(owner)}<Buckets>{entries}</Buckets>"
+def list_buckets(buckets: Sequence[BucketEntry], token: str, params: BucketsParams, owner: Owner, region: str) -> bytes:
+    where = element("BucketRegion", region)
+    entries = [
+        f"<Bucket><Name>{name}</Name><CreationDate>{iso_date(bucket.created_ms)}</CreationDate>{where}</Bucket>"
+        for name, bucket in zip(escape_all([bucket.name for bucket in buckets]), buckets, strict=True)
+    ]
+    content = f"{_owner(owner)}<Buckets>{''.join(entries)}</Buckets>"
     if token:
         content += element("ContinuationToken", token)
     if params.prefix:
@@ -134,10 +132,8 @@ def list_objects(bucket: str, params: ObjectsParams, page: ObjectPage, owner: Ow
         head += names("Delimiter", params.delimiter)
     head += _encoding(url) + element("IsTruncated", page.truncated)
     with_owner = _owner(owner) if params.version == 1 or params.fetch_owner else ""
-    keys = percent_encode_paths(page.keys) if url else escape_all(page.keys)
-    return document(
-        "ListBucketResult", head, _contents(keys, page.entries, with_owner), _prefixes(names, page.prefixes)
-    )
+    contents = _contents(_written(page.keys, url), page.entries, with_owner)
+    return document("ListBucketResult", head, contents, _prefixes(names, page.prefixes))
 
 
 def _contents(keys: Sequence[str], entries: Sequence[ListEntry], owner: str) -> str:
@@ -160,7 +156,8 @@ def _contents(keys: Sequence[str], entries: Sequence[ListEntry], owner: str) -> 
 
 def list_versions(bucket: str, params: VersionsParams, page: VersionPage, owner: Owner) -> bytes:
     shown = (params.prefix, params.delimiter, params.after_key, page.next_key)
-    names, url = _name_writer(params.url_encoding, shown, (entry.key for entry in page.entries), page.prefixes)
+    keys = [entry.key for entry in page.entries]
+    names, url = _name_writer(params.url_encoding, shown, keys, page.prefixes)
     head = element("Name", bucket) + names("Prefix", params.prefix)
     head += names("KeyMarker", params.after_key) + element("VersionIdMarker", params.after_version)
     if page.truncated:
@@ -171,19 +168,21 @@ def list_versions(bucket: str, params: VersionsParams, page: VersionPage, owner:
     if params.delimiter:
         head += names("Delimiter", params.delimiter)
     head += _encoding(url) + element("IsTruncated", page.truncated)
-    owned = _owner(owner)
-    entries = "".join([_version(entry, names, owned) for entry in page.entries])
-    return document("ListVersionsResult", head + entries + _prefixes(names, page.prefixes))
+    etags = escape_all([entry.etag for entry in page.entries])
+    entries = map(_version, page.entries, _written(keys, url), etags, repeat(_owner(owner)))
+    return document("ListVersionsResult", head, *entries, _prefixes(names, page.prefixes))
 
 
-def _version(entry: VersionEntry, names: Callable[[str, str], str], owner: str) -> str:
+def _version(entry: VersionEntry, key: str, etag: str, owner: str) -> str:
+    """The last three are markup already."""
     text = (
-        f"{names('Key', entry.key)}<VersionId>{entry.version_id}</VersionId>{element('IsLatest', entry.latest)}"
+        f"<Key>{key}</Key><VersionId>{entry.version_id}</VersionId>"
+        f"<IsLatest>{'true' if entry.latest else 'false'}</IsLatest>"
         f"<LastModified>{iso_date(entry.modified_ms)}</LastModified>"
     )
     if entry.marker:
         return f"<DeleteMarker>{text}{owner}</DeleteMarker>"
-    text += f"<ETag>&quot;{escape(entry.etag)}&quot;</ETag>{_checksum_kind(entry.extra)}<Size>{entry.size}</Size>"
+    text += f"<ETag>&quot;{etag}&quot;</ETag>{_checksum_kind(entry.extra)}<Size>{entry.size}</Size>"
     return f"<Version>{text}{owner}{_STORAGE_CLASS}</Version>"
 
 
@@ -218,21 +217,17 @@ def list_parts(bucket: str, key: str, params: PartsParams, page: PartPage, owner
         if header in page.headers:
             head += element(name, page.headers[header])
     parts = [
-        "<Part>"
-        + element("PartNumber", part.number)
-        + element("LastModified", iso_date(part.modified_ms))
-        + element("ETag", f'"{part.etag}"')
-        + element("Size", part.size)
-        + _checksums(part.headers, with_type=False)
-        + "</Part>"
-        for part in page.parts
+        f"<Part><PartNumber>{part.number}</PartNumber><LastModified>{iso_date(part.modified_ms)}</LastModified>"
+        f"<ETag>&quot;{etag}&quot;</ETag><Size>{part.size}</Size>{_checksums(part.headers, with_type=False)}</Part>"
+        for part, etag in zip(page.parts, escape_all([part.etag for part in page.parts]), strict=True)
     ]
-    return document("ListPartsResult", head + "".join(parts))
+    return document("ListPartsResult", head, *parts)
 
 
 def list_uploads(bucket: str, params: UploadsParams, page: UploadPage, owner: Owner) -> bytes:
     shown = (params.prefix, params.delimiter, params.after_key, page.next_key)
-    names, url = _name_writer(params.url_encoding, shown, (upload.key for upload in page.uploads), page.prefixes)
+    keys = [upload.key for upload in page.uploads]
+    names, url = _name_writer(params.url_encoding, shown, keys, page.prefixes)
     head = element("Bucket", bucket) + names("KeyMarker", params.after_key)
     head += element("UploadIdMarker", params.after_upload)
     if page.truncated:
@@ -241,18 +236,13 @@ def list_uploads(bucket: str, params: UploadsParams, page: UploadPage, owner: Ow
         head += names("Delimiter", params.delimiter)
     head += names("Prefix", params.prefix) + _encoding(url)
     head += element("MaxUploads", params.limit) + element("IsTruncated", page.truncated)
+    alike = _owner(owner, "Initiator") + _owner(owner) + _STORAGE_CLASS
     uploads = [
-        "<Upload>"
-        + names("Key", upload.key)
-        + element("UploadId", upload.upload_id)
-        + _owner(owner, "Initiator")
-        + _owner(owner)
-        + _STORAGE_CLASS
-        + element("Initiated", iso_date(upload.created_ms))
-        + "</Upload>"
-        for upload in page.uploads
+        f"<Upload><Key>{key}</Key><UploadId>{upload.upload_id}</UploadId>{alike}"
+        f"<Initiated>{iso_date(upload.created_ms)}</Initiated></Upload>"
+        for key, upload in zip(_written(keys, url), page.uploads, strict=True)
     ]
-    return document("ListMultipartUploadsResult", head + "".join(uploads) + _prefixes(names, page.prefixes))
+    return document("ListMultipartUploadsResult", head, *uploads, _prefixes(names, page.prefixes))
 
 
 def create_multipart_upload(bucket: str, key: str, upload_id: str) -> bytes:
@@ -308,6 +298,11 @@ def _name_writer(asked: bool, *groups: Iterable[str]) -> tuple[Callable[[str, st
     return element, False
 
 
+def _written(keys: list[str], url: bool) -> list[str]:
+    """The text of their elements, all at once."""
+    return percent_encode_paths(keys) if url else escape_all(keys)
+
+
 def _in_url(name: str) -> str:
     return percent_encode(name, keep="/")
 
@@ -330,11 +325,7 @@ def _owner(owner: Owner, name: str = "Owner") -> str:
 
 def _checksums(headers: Mapping[str, str], *, with_type: bool = True) -> str:
     """ChecksumCRC32 and so on of x-amz-checksum-crc32."""
-    text = "".join(
-        element("Checksum" + algorithm.upper(), headers[header_name(algorithm)])
-        for algorithm in ALGORITHMS
-        if header_name(algorithm) in headers
-    )
+    text = "".join([element(name, headers[header]) for header, name in _CHECKSUMS if header in headers])
     if text and with_type and TYPE_HEADER in headers:
         text += element("ChecksumType", headers[TYPE_HEADER])
     return text

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from gateway.s3.errors import S3Error
 from gateway.s3.target import Query
-from objstore.engine.types import BucketInfo, ObjectPage, UploadPage, VersionPage
+from objstore.engine.types import BucketEntry, ObjectPage, UploadPage, VersionPage
 from objstore.model.limits import LIST_PAGE_MAX, PARTS_MAX
 
 BUCKETS_PAGE_MAX = 10_000  # S3
@@ -150,7 +150,7 @@ def buckets_params(query: Query) -> BucketsParams:
     return BucketsParams(query.get("prefix") or "", after, limit, token, query.get("bucket-region") or "")
 
 
-def buckets_page(params: BucketsParams, buckets: list[BucketInfo]) -> tuple[list[BucketInfo], str]:
+def buckets_page(params: BucketsParams, buckets: list[BucketEntry]) -> tuple[list[BucketEntry], str]:
     """(the page, continuation token or "") of all buckets, sorted by name."""
     found = [each for each in buckets if each.name > params.after and each.name.startswith(params.prefix)]
     page = found[: params.limit]

@@ -140,6 +140,13 @@ _CATALOGUE = (
         "Notifications that this gateway delivered, or failed to, of what it wrote.",
     ),
     Metric("objstore_s3_requests_in_flight", "gauge", ("gateway",), (), "Requests that are being answered now."),
+    Metric(
+        "objstore_s3_requests_waiting",
+        "gauge",
+        ("gateway",),
+        ("line",),
+        "Of these, those that wait for their turn: above 0 for long, the gateway or its nodes can do no more.",
+    ),
 )
 
 CATALOGUE = {metric.name: metric for metric in _CATALOGUE}
@@ -359,7 +366,14 @@ PANELS = (
         ),
     ),
     Panel("Requests", "reqps", (("{{op}} {{code}}", "sum by (op, code) (rate(objstore_s3_requests_total[5m]))"),)),
-    Panel("In flight", "short", (("{{instance}}", "objstore_s3_requests_in_flight"),)),
+    Panel(
+        "In flight",
+        "short",
+        (
+            ("{{instance}}", "objstore_s3_requests_in_flight"),
+            ("waiting: {{line}}", "sum by (line) (objstore_s3_requests_waiting)"),
+        ),
+    ),
     Panel(
         "Throughput",
         "Bps",

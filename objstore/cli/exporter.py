@@ -208,5 +208,6 @@ def of_traffic(traffic: Traffic) -> list[Family]:
             },
         ),
         single("objstore_s3_requests_in_flight", traffic.in_flight),
+        Family("objstore_s3_requests_waiting", {(line,): count for line, count in traffic.waiting.items()}),
         single("objstore_event_loop_lag_seconds", traffic.loop_lag),
     ]

@@ -79,7 +79,7 @@ class Pool:
             if not path.suffix:
                 found = msgspec.msgpack.decode(path.read_bytes(), type=Traffic)
                 if not process_ticks(int(path.name)):  # it has died
-                    found.in_flight = 0
+                    found.in_flight, found.waiting = 0, {}
                 total.add(found)
         return total
 

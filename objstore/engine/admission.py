@@ -1,59 +1,96 @@
-"""So many bytes of bodies are on their way to nodes, or from them, at a time; other requests wait in line before that.
+"""So much work is on its way to nodes at a time; other requests wait in line before that.
 
 Without a bound all requests share the machine alike, until each takes longer than a node may: then healthy nodes count
 as failed, and what was done is thrown away. Who waits here has no call under way, and its body stays in the socket.
 
-Small bodies have a line of their own, so that they do not wait behind large ones. A ticket *lapses*: who holds it for
-long is waiting for a client, or for nodes that do not answer, and keeps nothing busy. Nothing here decides what becomes
-of a request. Lists have a `Line` of their own (`engine/lists.py`).
+Whatever can ask much more of nodes than one round has a line: bodies, lists, deletes of many keys. What is small has
+one of its own, so that it does not wait behind what is large. Tickets *lapse* when their line stands still: their
+holders wait for nodes that do not answer, and keep nothing busy. While it moves, however slowly, none does: to let in
+more would make each slower still. Nothing here decides what becomes of a request.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Final
+from typing import Final, NamedTuple
 
 from objstore.model.limits import KIB, MIB
 
 SMALL_BYTES_MAX: Final = 2 * MIB
-SMALL_LINE_BYTES: Final = 64 * MIB
-LARGE_LINE_BYTES: Final = 128 * MIB
 WEIGHT_MIN: Final = 256 * KIB  # the messages of a smaller body cost as much
 WEIGHT_MAX: Final = 8 * MIB  # a larger one goes in pieces
-HELD_S: Final = 2.0
+SMALL_DELETE_BYTES_MAX: Final = 1 * KIB  # of the document that names the keys
+DELETES_AT_ONCE: Final = 128  # of one request: they share messages and syncs, and take a third less CPU than with 32
+_ENTRY_BYTES_MIN: Final = len("<Object><Key>k</Key></Object>")
+
+
+class Rules(NamedTuple):
+    room: int  # the weight of all tickets that may be held at a time
+    still_s: float = 2.0  # after the line has not moved for so long, or twice that at most, they lapse
+    pauses: bool = False  # who need not wait lets the event loop turn all the same: he may never wait for a node
+
+
+LINES: Final = {
+    "small_writes": Rules(64 * MIB),
+    "large_writes": Rules(128 * MIB),
+    "small_reads": Rules(64 * MIB),
+    "large_reads": Rules(128 * MIB),
+    "lists": Rules(16, 0.5, pauses=True),  # with more a turn of the loop is so long that nodes seem late
+    "small_deletes": Rules(2 * DELETES_AT_ONCE, pauses=True),
+    "large_deletes": Rules(2 * DELETES_AT_ONCE, pauses=True),
+}
 
 
 class Admission:
-    """Of the writes of a process, or of its reads."""
+    """The lines of a process. The tickets that it makes are not held yet. `waiting`: how many do, by line."""
 
     def __init__(self) -> None:
-        self._small, self._large = Line(SMALL_LINE_BYTES), Line(LARGE_LINE_BYTES)
+        self.waiting = dict.fromkeys(LINES, 0)
+        self.lines = {name: Line(name, rules, self.waiting) for name, rules in LINES.items()}
 
-    def ticket(self, size: int) -> Ticket:
-        """For a body of so many bytes. It is not held yet."""
-        line = self._small if size <= SMALL_BYTES_MAX else self._large
-        return Ticket(line, min(max(size, WEIGHT_MIN), WEIGHT_MAX))
+    def to_write(self, size: int) -> Ticket:
+        """A body of so many bytes."""
+        return Ticket(self.lines["small_writes" if size <= SMALL_BYTES_MAX else "large_writes"], _weight(size))
+
+    def to_read(self, size: int) -> Ticket:
+        return Ticket(self.lines["small_reads" if size <= SMALL_BYTES_MAX else "large_reads"], _weight(size))
+
+    def to_list(self) -> Ticket:
+        """A page of each partition, or the registers that a list names."""
+        return Ticket(self.lines["lists"], 1)
+
+    def to_delete(self, size: int) -> Ticket:
+        """The keys that a document of so many bytes names. Its weight is how many may be under way."""
+        line = self.lines["small_deletes" if size <= SMALL_DELETE_BYTES_MAX else "large_deletes"]
+        return Ticket(line, min(size // _ENTRY_BYTES_MIN + 1, DELETES_AT_ONCE))
+
+
+def _weight(size: int) -> int:
+    return min(max(size, WEIGHT_MIN), WEIGHT_MAX)
 
 
 class Line:
-    """`free`: the weight that can still be let in; at first, that of all tickets that may be held at a time."""
-
-    def __init__(self, free: int) -> None:
-        self.free = free
-        self.again: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # have had their turn, and lost it
+    def __init__(self, name: str, rules: Rules, waiting: dict[str, int]) -> None:
+        self.rules = rules
+        self.free = rules.room
+        self.moves = 0  # pieces of work that have succeeded
+        self.again: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # go on with what they have begun
         self.new: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
+        self._name = name
+        self._waiting = waiting
 
     def let_in(self) -> None:
         while waiting := self.again or self.new:
             ticket, turn = waiting[0]
             if not turn.cancelled():
                 if ticket.weight > self.free:
-                    return
+                    break
                 self.free -= ticket.weight
                 ticket.is_held = True
                 turn.set_result(None)
             waiting.popleft()
+        self._waiting[self._name] = len(self.again) + len(self.new)
 
 
 class Ticket:
@@ -68,7 +105,9 @@ class Ticket:
     def __enter__(self) -> Ticket:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error: object, *_: object) -> None:
+        if error is None:
+            self.note_progress()
         self.give_back()
 
     @property
@@ -76,17 +115,27 @@ class Ticket:
         """Others wait."""
         return bool(self._line.again or self._line.new)
 
-    async def take(self, for_s: float = HELD_S, *, again: bool = False) -> None:
-        """Wait for it, unless it is held; it lapses so long after that. `again`: it has lapsed, and goes first."""
-        line, loop = self._line, asyncio.get_running_loop()
-        if self._lapse is not None:
-            self._lapse.cancel()
-        if not self.is_held:
-            turn: asyncio.Future[None] = loop.create_future()
-            (line.again if again else line.new).append((self, turn))
-            line.let_in()
-            await turn
-        self._lapse = loop.call_later(for_s, self.give_back)
+    async def take(self, *, again: bool = False) -> None:
+        """Wait for it, unless it is held. `again`: for more of what was begun; that goes first."""
+        await self._wait(again=again)
+        self._keep_if_moved(-1)
+
+    async def borrow(self, for_s: float) -> None:
+        """As `take`, but it lapses so long after that, whatever others do: for who is going to wait for a client."""
+        await self._wait(again=False)
+        self._lapse = asyncio.get_running_loop().call_later(for_s, self.give_back)
+
+    def lighten(self, weight: int) -> None:
+        """No more than that will be needed."""
+        spare = max(0, self.weight - weight)
+        self.weight -= spare
+        if self.is_held:
+            self._line.free += spare
+            self._line.let_in()
+
+    def note_progress(self) -> None:
+        """Nodes have done a part of the work."""
+        self._line.moves += 1
 
     def give_back(self) -> None:
         if self._lapse is not None:
@@ -96,3 +145,20 @@ class Ticket:
             self.is_held = False
             self._line.free += self.weight
         self._line.let_in()
+
+    async def _wait(self, *, again: bool) -> None:
+        line = self._line
+        if self._lapse is not None:
+            self._lapse.cancel()
+        if not self.is_held:
+            turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            (line.again if again else line.new).append((self, turn))
+            line.let_in()
+            await (asyncio.sleep(0) if turn.done() and line.rules.pauses else turn)
+
+    def _keep_if_moved(self, since: int) -> None:
+        line = self._line
+        if line.moves == since:
+            self.give_back()
+        else:
+            self._lapse = asyncio.get_running_loop().call_later(line.rules.still_s, self._keep_if_moved, line.moves)

@@ -25,8 +25,9 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from objstore.engine.many import bodies_of
 from objstore.engine.registers import Registers
-from objstore.engine.types import BucketInfo
+from objstore.engine.types import BucketEntry, BucketInfo
 from objstore.model.errors import BucketAlreadyExists, BucketNotEmpty, NoSuchBucket
 from objstore.model.ids import SYSTEM_BUCKET, BucketId, uuid7
 from objstore.model.limits import BUCKET_SHARDS
@@ -197,11 +198,15 @@ class Buckets:
                 return True
         return False
 
-    async def list(self) -> list[BucketInfo]:
-        """All buckets by name."""
+    async def entries(self) -> list[BucketEntry]:
+        """All buckets by name. None has to be read for that."""
         found = await self._registers.scan_all(SYSTEM_BUCKET, Space.BUCKET)
-        names = [name.decode() for name, _ in found]
-        states = await asyncio.gather(*(self._read(name) for name in names))
+        return [BucketEntry(name.decode(), decode(listing, ListEntry).modified_ms) for name, listing in found]
+
+    async def list(self) -> list[BucketInfo]:
+        """The same, with all that is configured."""
+        names = [entry.name for entry in await self.entries()]
+        states = map(living, await bodies_of(self._registers, [bucket_key(name) for name in names], with_data=True))
         return [bucket_info(name, state) for name, state in zip(names, states, strict=True) if state is not None]
 
     async def _read(self, name: str) -> BucketState | None:

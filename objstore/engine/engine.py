@@ -46,6 +46,7 @@ class Operations:
     ) -> None:
         """`usage`: by which quotas are held; None: they are not."""
         self.registers = registers
+        self.admission = registers.admission
         quotas = Quotas(usage, clock)
         self._buckets = Buckets(registers, clock, random)
         guarded = Guarded(registers, self._buckets, quotas)
@@ -62,6 +63,7 @@ class Operations:
         self.peek_bucket = self._buckets.peek
         self.configure_bucket = self._buckets.configure
         self.delete_bucket = self._buckets.delete
+        self.bucket_entries = self._buckets.entries
         self.list_buckets = self._buckets.list
         self.put_object = guarded.put(objects.put) if usage is not None else objects.put
         self.append_object = guarded.append(appends.append) if usage is not None else appends.append

@@ -16,6 +16,7 @@ from typing import TypeVar
 import msgspec
 
 from objstore.codec import secrets, session_tokens
+from objstore.engine.many import bodies_of
 from objstore.engine.recent import Recent
 from objstore.engine.registers import Registers
 from objstore.model.errors import Conflict, InvalidRequest, NotFound, Unavailable
@@ -271,8 +272,9 @@ class Identities:
     async def _all(self, kind: type[T]) -> list[T]:
         prefix = _PREFIX[kind].encode()
         found = await self._registers.scan_all(SYSTEM_BUCKET, Space.IDENTITY, start=prefix, end=after_prefix(prefix))
-        records = await asyncio.gather(*(self._read(kind, name[len(prefix) :].decode()) for name, _ in found))
-        return [record for record in records if record is not None]
+        keys = [RegisterKey(SYSTEM_BUCKET, Space.IDENTITY, name) for name, _ in found]
+        bodies = await bodies_of(self._registers, keys)
+        return [msgspec.msgpack.decode(body, type=kind) for body in bodies if body]
 
     async def _create(self, record: User | AccessKey | Role, name: str) -> None:
         kind = type(record)

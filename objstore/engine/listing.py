@@ -67,6 +67,7 @@ class BucketScan:
         self._expect = expect
         self._known = known
         self._still = still
+        self._has_begun = False
         self._given = 0  # pairs, so far
         self._parts = [_PartitionScan(read, peers, self._range, partition, start) for partition in among]
         self._ready: list[Pair] = []
@@ -99,7 +100,10 @@ class BucketScan:
         found: list[Pair] = []
         while not found:
             if any(part.is_dry for part in self._parts):
-                await self._fill()
+                with self._peers.admission.to_list() as ticket:
+                    await ticket.take(again=self._has_begun)
+                    self._has_begun = True
+                    await self._fill()
             bounds = [part.start for part in self._parts if not part.finished]
             for part in self._parts:
                 found += part.take(min(bounds) if bounds else None)

@@ -6,25 +6,20 @@ more are read, many at once.
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_left
 from itertools import dropwhile
 
-from objstore.engine.admission import Line, Ticket
 from objstore.engine.buckets import Buckets
 from objstore.engine.keystate import NULL, shown_checksum, shown_id, state_of
 from objstore.engine.listing import BucketScan, Pair
+from objstore.engine.many import READS_AT_ONCE, bodies_of
 from objstore.engine.registers import Registers
 from objstore.engine.types import ObjectPage, VersionEntry, VersionPage
 from objstore.model import limits
 from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, decode, decode_entries
-from objstore.register.change import body_of
 from objstore.register.scan import FLAT, Rollup
 
-READS_AT_ONCE = 64  # keys with several versions
-LISTS_AT_ONCE = 16  # with more a turn of the loop is so long that nodes seem late, and all of them are asked
-LIST_S = 0.5  # others do not wait for one that takes longer
 FEW = 16  # listings decoded beyond those that are missing, as some may be hidden
 _END = "end"  # in a marker: no version of the key follows
 
@@ -33,7 +28,6 @@ class Lists:
     def __init__(self, registers: Registers, buckets: Buckets) -> None:
         self._registers = registers
         self._buckets = buckets
-        self._line = Line(LISTS_AT_ONCE)
 
     async def objects(
         self,
@@ -47,9 +41,7 @@ class Lists:
         bucket = await self._buckets.get(bucket_name, fresh=True)
         lead, start, rollup = prefix.encode(), after.encode(), _rollup(prefix, delimiter)
         first = max(lead, _after_token(start, lead, rollup)) if start else lead
-        with Ticket(self._line, 1) as ticket:
-            await ticket.take(LIST_S)
-            return await _page(self._scan(bucket.id, first, lead, limit, rollup), limit, rollup)
+        return await _page(self._scan(bucket.id, first, lead, limit, rollup), limit, rollup)
 
     async def versions(
         self,
@@ -69,10 +61,8 @@ class Lists:
         first = lead
         if start:
             first = max(lead, start if after_version else _after_token(start, lead, rollup))
-        with Ticket(self._line, 1) as ticket:
-            await ticket.take(LIST_S)
-            scan = self._scan(bucket.id, first, lead, limit, rollup)
-            return await self._version_page(scan, bucket.id, limit, rollup, start, after_version)
+        scan = self._scan(bucket.id, first, lead, limit, rollup)
+        return await self._version_page(scan, bucket.id, limit, rollup, start, after_version)
 
     def _scan(self, bucket: BucketId, first: bytes, lead: bytes, limit: int, rollup: Rollup) -> BucketScan:
         end = after_prefix(lead)
@@ -116,26 +106,16 @@ class Lists:
             else:
                 found[name] = _only_version(name, decode(listing, ListEntry))
         unread = [name for name, versions in found.items() if versions == []]
-        read = await asyncio.gather(*[self._versions_of(bucket, name) for name in unread])
-        found.update(zip(unread, read, strict=True))
+        bodies = await bodies_of(self._registers, [RegisterKey(bucket, Space.OBJECT, name) for name in unread])
+        found.update((name, _versions(name.decode(), body)) for name, body in zip(unread, bodies, strict=True))
         return list(found.items())
 
-    async def _versions_of(self, bucket: BucketId, name: bytes) -> list[VersionEntry]:
-        key = name.decode()
-        state = state_of(body_of(await self._registers.read(RegisterKey(bucket, Space.OBJECT, name))))
-        return [
-            VersionEntry(
-                key,
-                shown_id(version),
-                place == 0,
-                version.marker,
-                version.size,
-                version.etag,
-                version.modified_ms,
-                shown_checksum(version),
-            )
-            for place, version in enumerate(state.versions)
-        ]
+
+def _versions(key: str, body: bytes) -> list[VersionEntry]:
+    return [
+        VersionEntry(key, shown_id(one), at == 0, one.marker, one.size, one.etag, one.modified_ms, shown_checksum(one))
+        for at, one in enumerate(state_of(body).versions)
+    ]
 
 
 def _rollup(prefix: str, delimiter: str) -> Rollup:

@@ -11,7 +11,6 @@ means the same as one that has ended (NoSuchUpload), and comes never back.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from itertools import pairwise, takewhile
@@ -22,6 +21,7 @@ from objstore.engine.announcing import announcement
 from objstore.engine.buckets import Buckets
 from objstore.engine.infos import info_of
 from objstore.engine.keystate import attempt_of, made_by, state_of, turned, with_attempt, without_attempts
+from objstore.engine.many import bodies_of
 from objstore.engine.objects import BecameVersioned, Objects
 from objstore.engine.registers import Registers
 from objstore.engine.sealing import Unseal
@@ -70,7 +70,6 @@ from objstore.ports import Buffer, Clock, Random
 from objstore.register.change import Outcome, body_of
 
 ATTEMPTS_MAX = 16  # of one Complete among rivals
-PARTS_AT_ONCE = 64  # that are read
 
 
 class Multipart:
@@ -409,12 +408,9 @@ class Multipart:
 
         return await self._registers.change(upload_key(bucket, key.encode(), upload), change) == b"done"
 
-    async def _body(self, key: RegisterKey) -> bytes:
-        """It has no data; but only what is read with them shares messages and is kept, and it will be read again."""
-        return body_of(await self._registers.read(key, with_data=True))
-
     async def _upload(self, bucket: BucketId, key: str, upload: bytes) -> UploadState:
-        body = await self._body(upload_key(bucket, key.encode(), upload))
+        """It has no data; but only what is read with them shares messages and is kept, and it will be read again."""
+        body = body_of(await self._registers.read(upload_key(bucket, key.encode(), upload), with_data=True))
         if not body:
             raise _no_upload(upload.hex())
         return decode(body, UploadState)
@@ -440,13 +436,8 @@ class Multipart:
 
     async def _read_parts(self, keys: Sequence[RegisterKey]) -> list[PartState]:
         """Up to the first that is not there. None goes while its upload is open."""
-        parts: list[PartState] = []
-        for at in range(0, len(keys), PARTS_AT_ONCE):
-            bodies = await asyncio.gather(*map(self._body, keys[at : at + PARTS_AT_ONCE]))
-            parts += [decode(body, PartState) for body in takewhile(bool, bodies)]
-            if not all(bodies):
-                break
-        return parts
+        bodies = await bodies_of(self._registers, keys, with_data=True)
+        return [decode(body, PartState) for body in takewhile(bool, bodies)]
 
 
 def _shown(part: PartState) -> PartInfo:

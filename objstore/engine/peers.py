@@ -15,6 +15,7 @@ from functools import partial
 from typing import TypeAlias
 
 from objstore.cluster.directory import Directory
+from objstore.engine.admission import Admission
 from objstore.engine.calls import ask
 from objstore.model import limits
 from objstore.model.errors import (
@@ -53,6 +54,7 @@ class Peers:
 
     def __init__(self, directory: Directory, transport: Transport, clock: Clock) -> None:
         self.directory = directory
+        self.admission = Admission()
         self._transport = transport
         self._clock = clock
         self._health: dict[NodeId, _Health] = {}

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import pad, shape_for
 from objstore.codec.windows import open_window, window_length
-from objstore.engine.admission import Admission, Ticket
+from objstore.engine.admission import Ticket
 from objstore.engine.cache import KEEP_S, REST_S, BlobCache, cut
 from objstore.engine.peers import Peers
 from objstore.engine.tasks import Bell
@@ -53,7 +53,6 @@ class BlobReader:
     def __init__(self, peers: Peers, cache_bytes: int = 0) -> None:
         """`cache_bytes`: so much of what was read lately is kept."""
         self._peers = peers
-        self._admission = Admission()
         self._cache = BlobCache(cache_bytes)
         self.sources = {"cache": 0, "nodes": 0}  # bytes read from there
         self._emptying: asyncio.TimerHandle | None = None
@@ -125,7 +124,7 @@ class BlobReader:
         """Bytes [start, end) of a segment, from nodes; the whole batches among them are offered to the cache."""
         loop, batch_bytes = asyncio.get_running_loop(), _batch_bytes(source.ref)
         began = loop.time()
-        with self._admission.ticket(end - start) as ticket:
+        with self._peers.admission.to_read(end - start) as ticket:
             await ticket.take()
             buffers = await source.read(start, end - start, ticket)
         now = loop.time()

@@ -73,6 +73,7 @@ class Registers:
         takes to write in one round (`_write_short`). `boards`: by which nodes of this machine say that nothing has.
         `room_bytes`: for these copies, and as much for what lists have read, if that is more than they have anyway."""
         self._peers = peers
+        self.admission = peers.admission
         self._clock = clock
         self._random = random
         self._ballots = BallotClock(int.from_bytes(random.bytes(6), "big") | 1)

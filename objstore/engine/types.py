@@ -43,6 +43,11 @@ class Reach:
     serve: str = ""
 
 
+class BucketEntry(msgspec.Struct, frozen=True):
+    name: str
+    created_ms: int
+
+
 class BucketInfo(msgspec.Struct, frozen=True):
     name: str
     id: BucketId
@@ -121,8 +126,7 @@ class ObjectPage:
     next_after: str
 
 
-@dataclass(frozen=True, slots=True)
-class PartInfo:
+class PartInfo(msgspec.Struct, frozen=True):
     number: int
     size: int
     etag: str
@@ -140,8 +144,7 @@ class PartPage:
     sealed: Sealed | None = None  # of the upload
 
 
-@dataclass(frozen=True, slots=True)
-class UploadEntry:
+class UploadEntry(msgspec.Struct, frozen=True, gc=False):
     key: str
     upload_id: str
     created_ms: int

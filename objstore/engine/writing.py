@@ -22,7 +22,7 @@ from objstore.codec.envelope import EnvelopeHeader, encode_header, shape_of
 from objstore.codec.erasure import Codec, get_codec
 from objstore.codec.stripes import SegmentShape
 from objstore.codec.windows import Outgoing
-from objstore.engine.admission import Admission, Ticket
+from objstore.engine.admission import Ticket
 from objstore.engine.convoys import Convoys
 from objstore.engine.exact import ExactReader
 from objstore.engine.peers import Peers
@@ -79,7 +79,6 @@ class BlobWriter:
 
     def __init__(self, peers: Peers, starved_s: Starved = never_starved) -> None:
         self._peers = peers
-        self._admission = Admission()
         self._convoys = Convoys(FEW_SEGMENTS, WAITING_TIMES, starved_s)
         self._discards: set[asyncio.Task[None]] = set()
         self._writing = 0  # segments
@@ -109,8 +108,8 @@ class BlobWriter:
         for segment in range(ref.segments):
             self._writing += 1
             try:
-                with self._admission.ticket(ref.segment_length(segment)) as ticket:
-                    await ticket.take(CLIENT_S)
+                with self._peers.admission.to_write(ref.segment_length(segment)) as ticket:
+                    await ticket.borrow(CLIENT_S)
                     writer = SegmentWriter(self._peers, ref, segment, codec, label)
                     absent += [(segment, shard) for shard in await self._store(body, writer, ticket, update)]
             except BaseException:
@@ -141,9 +140,10 @@ class BlobWriter:
                 del windows  # else it would stand in line too
                 if ticket.is_wanted:
                     await writer.drain()
+                    ticket.note_progress()
                     ticket.give_back()
                 if is_quick or ticket.is_held:
-                    await ticket.take(CLIENT_S)
+                    await ticket.borrow(CLIENT_S)
             return await writer.finish(self._convoys, ticket)
         except BaseException:
             await writer.close()

@@ -6,16 +6,14 @@ began is in it. It is no snapshot: of two keys the one may be shown before, the 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 
 from objstore.engine.keystate import state_of
-from objstore.engine.lists import READS_AT_ONCE
+from objstore.engine.many import READS_AT_ONCE, bodies_of
 from objstore.engine.registers import Registers
 from objstore.inventory.rows import Row, rows_of
 from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, decode
-from objstore.register.change import body_of
 
 
 async def walk(
@@ -41,12 +39,10 @@ async def inventory(
     """Batches of whole keys: after each of them one can go on behind its last key."""
     batch: list[bytes] = []
 
-    async def read(key: bytes) -> list[Row]:
-        value = await registers.read(RegisterKey(bucket, Space.OBJECT, key))
-        return rows_of(name, key.decode(), state_of(body_of(value)), versions=versions)
-
     async def rows() -> list[Row]:
-        return [row for found in await asyncio.gather(*map(read, batch)) for row in found]
+        bodies = await bodies_of(registers, [RegisterKey(bucket, Space.OBJECT, key) for key in batch])
+        states = zip(batch, map(state_of, bodies), strict=True)
+        return [row for key, state in states for row in rows_of(name, key.decode(), state, versions=versions)]
 
     async for key, entry in walk(registers, bucket, prefix=prefix, start_after=start_after):
         if entry.hidden and not versions:

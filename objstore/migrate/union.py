@@ -14,7 +14,7 @@ from objstore.engine.registers import Registers
 from objstore.migrate.client import OriginClient
 from objstore.model import limits
 from objstore.model.ids import BucketId
-from objstore.model.records import ListEntry, RegisterKey, Space, Value, decode, encode
+from objstore.model.records import ListEntry, Space, decode, encode
 from objstore.register.scan import FLAT, Rollup
 
 Pair: TypeAlias = tuple[bytes, bytes]  # name, listing
@@ -149,9 +149,7 @@ class UnionRegisters:
         self._client = client
         self._prefix = prefix
         self._migration = migration
-
-    async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
-        return await self._registers.read(key, with_data=with_data)
+        self.read, self.peek, self.admission = registers.read, registers.peek, registers.admission
 
     def scan(
         self,

@@ -19,6 +19,7 @@ class Traffic(msgspec.Struct):
     bytes_in: int = 0
     bytes_out: int = 0
     in_flight: int = 0  # now
+    waiting: dict[str, int] = {}  # now, in each line of `engine.admission`
     sources: dict[str, int] = {}  # cache or nodes -> bytes of objects read from there
     notified: dict[str, dict[str, int]] = {}  # target of notifications -> delivered or failed -> count
     loop_lag: Histogram = msgspec.field(default_factory=Histogram)  # of the event loop that serves them
@@ -48,8 +49,9 @@ class Traffic(msgspec.Struct):
             ours = self.notified.setdefault(target, {})
             for result, count in by_result.items():
                 ours[result] = ours.get(result, 0) + count
-        for source, count in other.sources.items():
-            self.sources[source] = self.sources.get(source, 0) + count
+        for sums, counts in ((self.sources, other.sources), (self.waiting, other.waiting)):
+            for name, count in counts.items():
+                sums[name] = sums.get(name, 0) + count
         for own, theirs in ((self.durations, other.durations), (self.first_bytes, other.first_bytes)):
             for operation, histogram in theirs.items():
                 own.setdefault(operation, Histogram()).add(histogram)

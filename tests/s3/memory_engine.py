@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import cast
 
 from objstore.adapters.clock import SystemClock
+from objstore.engine.admission import Admission
 from objstore.engine.engine import Operations
 from objstore.engine.exact import ExactReader
 from objstore.engine.quotas import UsageSource
@@ -60,6 +61,7 @@ class MemoryRegisters:
     def __init__(self, clock: Clock, *, boards: bool = False) -> None:
         self.boards = boards
         self.still = None
+        self.admission = Admission()
         self.values: dict[RegisterKey, Value] = {}
         self._clock = clock
         self._ballots = BallotClock(1)

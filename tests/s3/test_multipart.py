@@ -221,7 +221,7 @@ def test_complete_reads_the_parts_that_it_names_and_lists_none(
 ) -> None:
     where = begin(s3, bucket)
     parts = upload_parts(s3, where, {1: FIRST, 2: b"left out", 4: FIRST, 10_000: LAST})
-    monkeypatch.setattr("objstore.engine.multipart.PARTS_AT_ONCE", 2)
+    monkeypatch.setattr("objstore.engine.many.READS_AT_ONCE", 2)
     monkeypatch.delattr("tests.s3.memory_engine.MemoryRegisters.scan_all")
     parts[1]["PartNumber"] = 3
     with pytest.raises(s3.exceptions.ClientError, match="part 3 was not uploaded"):

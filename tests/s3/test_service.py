@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 import threading
-from collections.abc import AsyncIterator, Iterator
+from base64 import b64encode
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
@@ -13,12 +15,14 @@ import pytest
 
 from gateway.handlers.downloads import WRITE_BYTES
 from gateway.port import Engine
+from objstore.engine.admission import DELETES_AT_ONCE, LINES
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo
 from objstore.model import errors
 from objstore.ports import Buffer
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
+from tests.s3.test_unparsed import eventually
 from tests.s3.wire import Wire
 
 SIZE = 1 << 20
@@ -214,6 +218,44 @@ def test_a_quick_completion_fails_with_its_status() -> None:
     with serving(engine) as (_, wire):
         wire.send(complete_request(wire))
         assert wire.answer().status == 412
+
+
+# --- deletes of many keys
+
+
+def begin_delete(wire: Wire, keys: Iterable[str]) -> None:
+    body = f"<Delete>{''.join(f'<Object><Key>{key}</Key></Object>' for key in keys)}</Delete>".encode()
+    headers = {"content-length": str(len(body)), "content-md5": b64encode(hashlib.md5(body).digest()).decode()}
+    wire.send(wire.head("POST", "/bucket?delete", headers, "UNSIGNED-PAYLOAD")[0] + body)
+
+
+def test_large_deletes_wait_in_line_by_how_many_keys_they_have_and_a_small_one_passes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(LINES, "large_deletes", LINES["large_deletes"]._replace(still_s=60.0))
+    engine, gate, begun = MemoryEngine(), threading.Event(), list[str]()
+    delete = engine.delete_object
+
+    async def gated(bucket: str, key: str, *arguments: Any, **options: Any) -> Any:
+        begun.append(key)
+        while key != "small" and not gate.is_set():  # noqa: ASYNC110  it is set by another thread
+            await asyncio.sleep(0.01)
+        return await delete(bucket, key, *arguments, **options)
+
+    monkeypatch.setattr(engine, "delete_object", gated)
+    with serving(engine) as (gateway, small), ExitStack() as stack:
+        stack.callback(gate.set)
+        wires = [stack.enter_context(connect(gateway)) for _ in range(6)]
+        for number, wire in enumerate(wires[:3]):
+            begin_delete(wire, [f"versions{number}"] * 200)
+        assert eventually(lambda: len(begun) == 3)
+        for wire in wires[3:]:
+            begin_delete(wire, map(str, range(200)))
+        assert eventually(lambda: gateway.running.traffic.waiting["large_deletes"] == 2)
+        begin_delete(small, ["small"])
+        assert small.answer().body.count(b"<Deleted>") == 1 and len(begun) == 3 + DELETES_AT_ONCE + 1
+        gate.set()
+        assert [wire.answer().body.count(b"<Deleted>") for wire in wires] == [200] * 6
 
 
 # --- shutdown

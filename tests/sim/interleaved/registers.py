@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextvars import ContextVar
 from random import Random
 
+from objstore.engine.admission import Admission
 from objstore.engine.exact import ExactReader
 from objstore.engine.writing import BlobLabel
 from objstore.model.errors import QuorumLost
@@ -45,6 +46,7 @@ class DistantRegisters:
 
     def __init__(self, near: MemoryRegisters, random: Random) -> None:
         self.near = near
+        self.admission = Admission()
         self.faulty = False
         self._random = random
 

@@ -20,7 +20,7 @@ def traffic(*requests: tuple[str, int]) -> Traffic:
     made = Traffic()
     for operation, status in requests:
         made.count(operation, status, 0.5, 0.25, 10, 100)
-    made.in_flight = 1
+    made.in_flight, made.waiting = 1, {"lists": 1}
     return made
 
 
@@ -33,7 +33,7 @@ def test_what_was_published_is_added_up(tmp_path: Path) -> None:
     assert total.requests == {"GetObject": {200: 2, 404: 1}, "PutObject": {200: 1}}
     assert (total.bytes_in, total.bytes_out) == (40, 400)
     assert sum(total.durations["GetObject"].counts) == 3
-    assert total.in_flight == 1, "a dead process answers nothing"
+    assert (total.in_flight, total.waiting) == (1, {"lists": 1}), "a dead process answers nothing"
 
 
 def test_only_what_was_published_counts(tmp_path: Path) -> None:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from functools import partial
 from typing import Any
 
 import pytest
 
-from objstore.engine import admission, listing, lists, writing
-from objstore.engine.admission import HELD_S, Admission
+from objstore.engine import admission, listing, many, writing
+from objstore.engine.admission import LINES, Admission
 from objstore.engine.exact import ExactReader
 from objstore.engine.pages import agreed_pages
 from objstore.model import limits
@@ -23,6 +24,7 @@ from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.rig import body, get
 
+STILL_S = LINES["large_writes"].still_s
 WINDOW = 64 * KIB
 SMALL, LARGE = 40_000, 5 * WINDOW + 1  # one message for each shard; a stream of six windows
 
@@ -37,8 +39,8 @@ def short_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "SMALL_BYTES_MAX", WINDOW)
     for name in ("WEIGHT_MIN", "WEIGHT_MAX"):
         monkeypatch.setattr(admission, name, WINDOW)
-    for name in ("SMALL_LINE_BYTES", "LARGE_LINE_BYTES"):
-        monkeypatch.setattr(admission, name, 4 * WINDOW)
+    for name in ("small_writes", "large_writes", "small_reads", "large_reads"):
+        monkeypatch.setitem(LINES, name, LINES[name]._replace(room=4 * WINDOW))
 
 
 def with_cluster(case: Callable[[SimCluster], Coroutine[Any, Any, None]]) -> None:
@@ -47,8 +49,7 @@ def with_cluster(case: Callable[[SimCluster], Coroutine[Any, Any, None]]) -> Non
             await sim.engines[0].create_bucket("b")
             sim.loop.kill("repairer1")
             await case(sim)
-            for one in (sim.engines[0]._writer._admission, sim.engines[0]._reader._admission):
-                assert one._small.free == one._large.free == 4 * WINDOW
+            assert all(line.free == line.rules.room for line in sim.engines[0].admission.lines.values())
 
     run(main, 2)
 
@@ -127,7 +128,7 @@ def test_clients_that_stand_still_hold_up_nobody(short_lines: None) -> None:
         tasks, began = list(map(asyncio.ensure_future, slow)), loop.time()
         await asyncio.sleep(0.05)
         await put(sim, "quick", bytes(LARGE))
-        assert loop.time() - began < HELD_S
+        assert loop.time() - began < STILL_S
         for task in tasks[:4]:
             task.cancel()
         go_on.set()
@@ -193,37 +194,100 @@ def test_requests_that_lack_nodes_do_not_hold_up_the_line(short_lines: None) -> 
     with_cluster(case)
 
 
-def test_few_lists_are_made_at_a_time(short_lines: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    at_once, most = 0, 0
+class Crowd:
+    """Counts who is in `work`, before which each has to pass something that takes one at a time."""
 
-    async def counted(*arguments: Any) -> Any:
-        nonlocal at_once, most
-        at_once += 1
-        most = max(most, at_once)
-        await asyncio.sleep(0.05)
-        at_once -= 1
-        return await agreed_pages(*arguments)
+    def __init__(self, work: Callable[..., Awaitable[Any]], each_s: float) -> None:
+        self.most = self._now = 0
+        self._work, self._each_s, self._narrow = work, each_s, asyncio.Lock()
+
+    async def __call__(self, *arguments: Any, **options: Any) -> Any:
+        self._now += 1
+        self.most = max(self.most, self._now)
+        async with self._narrow:
+            await asyncio.sleep(self._each_s)
+        self._now -= 1
+        return await self._work(*arguments, **options)
+
+
+def test_few_lists_of_any_kind_are_made_at_a_time_however_long_they_take(monkeypatch: pytest.MonkeyPatch) -> None:
+    crowd = Crowd(agreed_pages, 0.1)
 
     async def case(sim: SimCluster) -> None:
         engine = sim.engines[0]
         await put(sim, "k", bytes(SMALL))
-        monkeypatch.setattr(listing, "agreed_pages", counted)
-        await asyncio.gather(*[one("b") for one in (engine.list_objects, engine.list_versions) * 30])
+        upload = await engine.create_upload("b", "k", {})
+        monkeypatch.setattr(listing, "agreed_pages", crowd)
+        kinds = [partial(one, "b") for one in (engine.list_objects, engine.list_versions, engine.list_uploads)]
+        kinds += [partial(engine.list_parts, "b", "k", upload), partial(engine.bucket_entries)]
+        lists = asyncio.gather(*[one() for one in kinds * 20])
+        await asyncio.sleep(0.05)
+        assert engine.admission.waiting["lists"] == 100 - LINES["lists"].room
+        await lists
+        assert not any(engine.admission.waiting.values())
 
     with_cluster(case)
-    assert most == lists.LISTS_AT_ONCE
+    assert crowd.most == LINES["lists"].room
+
+
+def test_lists_that_lack_nodes_do_not_fail_one_after_the_other() -> None:
+    async def case(sim: SimCluster) -> None:
+        loop = asyncio.get_running_loop()
+        for machine in sim.machines[2:]:
+            sim.kill(machine, dark=True)
+        began = loop.time()
+        ends = await asyncio.gather(*[sim.engines[0].bucket_entries() for _ in range(48)], return_exceptions=True)
+        assert {type(end) for end in ends} == {QuorumLost} and loop.time() - began < limits.OPERATION_TIMEOUT_S + 1.5
+
+    with_cluster(case)
+
+
+def test_what_lists_name_is_read_some_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(many, "READS_AT_ONCE", 2)
+
+    async def case(sim: SimCluster) -> None:
+        engine = sim.engines[0]
+        for name in "cdef":
+            await engine.create_bucket(name)
+        crowd = Crowd(engine.registers.read, 0.02)
+        monkeypatch.setattr(engine.registers, "read", crowd)
+        monkeypatch.setattr(engine.registers, "peek", lambda _: None)
+        for found in await asyncio.gather(*[engine.list_buckets() for _ in range(40)]):
+            assert [bucket.name for bucket in found] == list("bcdef")
+        assert 2 < crowd.most <= 2 * LINES["lists"].room
+
+    with_cluster(case)
+
+
+def test_those_who_never_wait_for_a_node_do_not_all_run_in_one_turn_of_the_loop() -> None:
+    async def main() -> None:
+        lines, done = Admission(), 0
+
+        async def use() -> None:
+            nonlocal done
+            with lines.to_list() as ticket:
+                await ticket.take()
+                done += 1
+
+        uses = asyncio.gather(*[use() for _ in range(100)])
+        for _ in range(2):
+            await asyncio.sleep(0)
+        assert 0 < done <= LINES["lists"].room
+        await uses
+
+    run(main, 0)
 
 
 @pytest.mark.parametrize("when", ["in line", "as it gets its turn"])
 def test_who_is_cancelled_leaves_his_place_to_the_next(when: str) -> None:
     async def main() -> None:
         line, loop = Admission(), asyncio.get_running_loop()
-        holders = [line.ticket(64 * MIB) for _ in range(admission.LARGE_LINE_BYTES // admission.WEIGHT_MAX)]
+        holders = [line.to_write(64 * MIB) for _ in range(LINES["large_writes"].room // admission.WEIGHT_MAX)]
         for ticket in holders:
             await ticket.take()
 
         async def use() -> None:
-            with line.ticket(64 * MIB) as ticket:
+            with line.to_write(64 * MIB) as ticket:
                 await ticket.take()
 
         began, first = loop.time(), asyncio.create_task(use())
@@ -236,8 +300,8 @@ def test_who_is_cancelled_leaves_his_place_to_the_next(when: str) -> None:
         holders[0].give_back()
         first.cancel()
         await second
-        assert first.cancelled() and loop.time() - began < HELD_S and not holders[1].is_wanted
-        await asyncio.sleep(HELD_S)
-        assert line._large.free == admission.LARGE_LINE_BYTES, "all have lapsed"
+        assert first.cancelled() and loop.time() - began < STILL_S and not holders[1].is_wanted
+        await asyncio.sleep(2 * STILL_S)
+        assert line.lines["large_writes"].free == LINES["large_writes"].room, "all have lapsed"
 
     run(main, 0)

@@ -21,14 +21,13 @@ from gateway.s3.owners import Owner
 from gateway.s3.target import Query
 from gateway.s3.xml import DECLARATION
 from objstore.engine.types import (
-    BucketInfo,
+    BucketEntry,
     ObjectPage,
     PartInfo,
     PartPage,
     UploadEntry,
     UploadPage,
 )
-from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry
 
 MODEL = botocore.session.get_session().get_service_model("s3")
@@ -220,7 +219,7 @@ def test_the_result_of_a_delete(quiet: bool) -> None:
 
 def test_buckets() -> None:
     params = listing.buckets_params(Query.parse("prefix=b"))
-    body = answers.list_buckets([BucketInfo("b1", BucketId(bytes(16)), AT_MS)], "t", params, OWNER, "r")
+    body = answers.list_buckets([BucketEntry("b1", AT_MS)], "t", params, OWNER, "r")
     assert read("ListBuckets", body) == {
         "Buckets": [{"Name": "b1", "CreationDate": AT, "BucketRegion": "r"}],
         "Owner": {"ID": OWNER.id, "DisplayName": OWNER.name},

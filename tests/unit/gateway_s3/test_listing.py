@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 from gateway.s3 import listing
 from gateway.s3.errors import S3Error
 from gateway.s3.target import Query
-from objstore.engine.types import BucketInfo
-from objstore.model.ids import BucketId
+from objstore.engine.types import BucketEntry
 
 
 def refused(parse: object, raw: str) -> str:
@@ -99,7 +98,7 @@ def test_bad_part_numbers_are_refused(raw: str) -> None:
 @settings(deadline=None)
 @given(names=st.sets(st.text("abc", min_size=1, max_size=4)), limit=st.integers(1, 5), prefix=st.text("ab", max_size=1))
 def test_pages_of_buckets_give_every_bucket_of_the_prefix_once(names: set[str], limit: int, prefix: str) -> None:
-    buckets = [BucketInfo(name, BucketId(bytes(16)), 0) for name in sorted(names)]
+    buckets = [BucketEntry(name, 0) for name in sorted(names)]
     seen: list[str] = []
     token = ""
     for _ in range(len(names) + 1):

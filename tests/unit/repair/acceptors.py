@@ -11,6 +11,7 @@ from functools import partial
 import msgspec
 
 from objstore.cluster.port import Entry
+from objstore.engine.admission import Admission
 from objstore.engine.peers import ToldBy
 from objstore.engine.registers import Registers
 from objstore.model.clock import ZERO, Ballot
@@ -279,6 +280,7 @@ class Proposers:
         self.topology = Topology(coordinator.now().map)
         self.call = acceptors.call
         self.is_up = acceptors.is_up
+        self.admission = Admission()
 
     def are_up(self, nodes: tuple[NodeId, ...]) -> tuple[bool, ...]:
         return tuple(self.is_up(node) for node in nodes)

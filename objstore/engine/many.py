@@ -1,0 +1,30 @@
+"""Reads of all the registers that a list, or a request, names: some at a time, and in the line of lists."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from objstore.engine.registers import Registers
+from objstore.model.records import RegisterKey
+from objstore.register.change import body_of
+
+READS_AT_ONCE = 64
+
+
+async def bodies_of(registers: Registers, keys: Sequence[RegisterKey], *, with_data: bool = False) -> list[bytes]:
+    """Each as `Registers.read` finds it, b"" where there is none; they are not of one moment. `with_data` also has them
+    share messages, and kept for the next time."""
+    bodies: list[bytes] = []
+    if not keys:
+        return bodies
+    with registers.admission.to_list() as ticket:
+        for at in range(0, len(keys), READS_AT_ONCE):
+            await ticket.take(again=True)
+            some = keys[at : at + READS_AT_ONCE]
+            known = [registers.peek(key) for key in some]  # a task for each would cost more than all the rest
+            unknown = [key for key, value in zip(some, known, strict=True) if value is None]
+            read = iter(await asyncio.gather(*[registers.read(key, with_data=with_data) for key in unknown]))
+            bodies += [body_of(next(read) if value is None else value) for value in known]
+            ticket.note_progress()
+    return bodies
