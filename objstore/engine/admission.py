@@ -7,6 +7,10 @@ Whatever can ask much more of nodes than one round has a line: bodies, lists, de
 one of its own, so that it does not wait behind what is large. Tickets *lapse* when their line stands still: their
 holders wait for nodes that do not answer, and keep nothing busy. While it moves, however slowly, none does: to let in
 more would make each slower still. Nothing here decides what becomes of a request.
+
+How many bytes are too many depends on network and disks, and on who else uses them. So the room of their lines follows
+the time for which tickets are held, as the window of TCP does its round trips: in each round it changes by the factor
+that would have made that take AIM_S. It grows only while others wait, and no more than twofold.
 """
 
 from __future__ import annotations
@@ -23,22 +27,25 @@ WEIGHT_MAX: Final = 8 * MIB  # a larger one goes in pieces
 SMALL_DELETE_BYTES_MAX: Final = 1 * KIB  # of the document that names the keys
 DELETES_AT_ONCE: Final = 128  # of one request: they share messages and syncs, and take a third less CPU than with 32
 _ENTRY_BYTES_MIN: Final = len("<Object><Key>k</Key></Object>")
+AIM_S: Final = 0.75  # a quarter of the time that a node has for a write
+_LEARNING: Final = 0.25  # weight of one piece of work in what is usual
 
 
 class Rules(NamedTuple):
-    room: int  # the weight of all tickets that may be held at a time
+    least: int  # room: the weight of all tickets that may be held at a time; it begins with so much
+    most: int
     still_s: float = 2.0  # after the line has not moved for so long, or twice that at most, they lapse
     pauses: bool = False  # who need not wait lets the event loop turn all the same: he may never wait for a node
 
 
 LINES: Final = {
-    "small_writes": Rules(64 * MIB),
-    "large_writes": Rules(128 * MIB),
-    "small_reads": Rules(64 * MIB),
-    "large_reads": Rules(128 * MIB),
-    "lists": Rules(16, 0.5, pauses=True),  # with more a turn of the loop is so long that nodes seem late
-    "small_deletes": Rules(2 * DELETES_AT_ONCE, pauses=True),
-    "large_deletes": Rules(2 * DELETES_AT_ONCE, pauses=True),
+    "small_writes": Rules(8 * MIB, 64 * MIB),
+    "large_writes": Rules(16 * MIB, 128 * MIB),
+    "small_reads": Rules(8 * MIB, 64 * MIB),
+    "large_reads": Rules(16 * MIB, 128 * MIB),
+    "lists": Rules(16, 16, 0.5, pauses=True),  # with more a turn of the loop is so long that nodes seem late
+    "small_deletes": Rules(2 * DELETES_AT_ONCE, 2 * DELETES_AT_ONCE, pauses=True),
+    "large_deletes": Rules(2 * DELETES_AT_ONCE, 2 * DELETES_AT_ONCE, pauses=True),
 }
 
 
@@ -73,8 +80,10 @@ def _weight(size: int) -> int:
 class Line:
     def __init__(self, name: str, rules: Rules, waiting: dict[str, int]) -> None:
         self.rules = rules
-        self.free = rules.room
+        self.room = rules.least
+        self.held = 0
         self.moves = 0  # pieces of work that have succeeded
+        self.usual_s = 0.0  # that the last of them took
         self.again: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # go on with what they have begun
         self.new: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
         self._name = name
@@ -84,13 +93,20 @@ class Line:
         while waiting := self.again or self.new:
             ticket, turn = waiting[0]
             if not turn.cancelled():
-                if ticket.weight > self.free:
+                if self.held + ticket.weight > self.room:
                     break
-                self.free -= ticket.weight
+                self.held += ticket.weight
                 ticket.is_held = True
                 turn.set_result(None)
             waiting.popleft()
         self._waiting[self._name] = len(self.again) + len(self.new)
+
+    def move(self, weight: int, took_s: float) -> None:
+        self.moves += 1
+        self.usual_s += _LEARNING * (took_s - self.usual_s)
+        if took_s > AIM_S or self.again or self.new:  # room that nobody needs is not known to be there
+            more = int(weight * (AIM_S / max(took_s, AIM_S / 2) - 1))
+            self.room = min(max(self.room + more, self.rules.least), self.rules.most)
 
 
 class Ticket:
@@ -100,6 +116,7 @@ class Ticket:
         self.weight = weight
         self.is_held = False
         self._line = line
+        self._since: float | None = None  # when the present piece of work began, by the clock of the loop
         self._lapse: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Ticket:
@@ -115,9 +132,15 @@ class Ticket:
         """Others wait."""
         return bool(self._line.again or self._line.new)
 
+    @property
+    def usual_s(self) -> float:
+        """How long the work of others has taken lately."""
+        return self._line.usual_s
+
     async def take(self, *, again: bool = False) -> None:
         """Wait for it, unless it is held. `again`: for more of what was begun; that goes first."""
         await self._wait(again=again)
+        self._since = asyncio.get_running_loop().time()
         self._keep_if_moved(-1)
 
     async def borrow(self, for_s: float) -> None:
@@ -130,12 +153,14 @@ class Ticket:
         spare = max(0, self.weight - weight)
         self.weight -= spare
         if self.is_held:
-            self._line.free += spare
+            self._line.held -= spare
             self._line.let_in()
 
     def note_progress(self) -> None:
-        """Nodes have done a part of the work."""
-        self._line.moves += 1
+        """Nodes have done a piece of work, since it was taken or since the last."""
+        if self._since is not None:
+            began, self._since = self._since, asyncio.get_running_loop().time()
+            self._line.move(self.weight, self._since - began)
 
     def give_back(self) -> None:
         if self._lapse is not None:
@@ -143,7 +168,7 @@ class Ticket:
             self._lapse = None
         if self.is_held:
             self.is_held = False
-            self._line.free += self.weight
+            self._line.held -= self.weight
         self._line.let_in()
 
     async def _wait(self, *, again: bool) -> None:

@@ -2,7 +2,8 @@
 
 A byte leaves this module only after the checksum of its cell was verified (INV-10); a cell's checksum is bound to
 its fragment and stripe, so bytes from a wrong place never verify. Data shards are read directly when they all
-answer; the first failure or a late answer asks further shards, and any k of them decode.
+answer; the first failure or a late answer asks further shards, and any k of them decode. A node that is behind
+with earlier reads is left out from the start (`backlog`).
 
 A read holds two fetches: the one that it hands out, and the next. A message costs a node the same for one batch as for
 several, so all fetches but the first take several, as far as memory and the speed of the nodes allow.
@@ -19,6 +20,7 @@ from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import pad, shape_for
 from objstore.codec.windows import open_window, window_length
 from objstore.engine.admission import Ticket
+from objstore.engine.backlog import Backlog
 from objstore.engine.cache import KEEP_S, REST_S, BlobCache, cut
 from objstore.engine.peers import Peers
 from objstore.engine.tasks import Bell
@@ -34,6 +36,7 @@ WIDE_BYTES = 128 * limits.MIB  # the fetches of a process share so much for furt
 WIDE_S = 0.25  # ... as many as came in this time lately,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much from each node
 HEDGE_S = 0.15  # a shard later than this gets company from a parity shard; the first has so long for each batch
+USUAL_MAX_S = 2.0  # up to here none is late before twice the usual time: on a full network more would come later still
 READ_TIMEOUT_S = 4.0
 LOCATE_TIMEOUT_S = 2.0
 LOOKS_MAX = 7  # times everybody is asked where the shards of a segment are, before it counts as unreadable
@@ -53,6 +56,7 @@ class BlobReader:
     def __init__(self, peers: Peers, cache_bytes: int = 0) -> None:
         """`cache_bytes`: so much of what was read lately is kept."""
         self._peers = peers
+        self.backlog = Backlog()
         self._cache = BlobCache(cache_bytes)
         self.sources = {"cache": 0, "nodes": 0}  # bytes read from there
         self._emptying: asyncio.TimerHandle | None = None
@@ -185,6 +189,7 @@ class SegmentSource:
     ) -> None:
         topology = peers.topology
         self._reader = reader
+        self.backlog = reader.backlog
         self._peers = peers
         self.ref = ref
         self.segment = segment
@@ -235,11 +240,11 @@ class SegmentSource:
     ) -> dict[int, list[memoryview]]:
         """Cells of stripes first..last of the wanted shards, or of any k shards when some cannot be had."""
         k, loop = self.ref.k, asyncio.get_running_loop()
-        asking = _Asking(self, self._peers, wanted, first, last)
+        asking = _Asking(self, self._peers, wanted, first, last, ticket.usual_s)
         got, pending = asking.got, asking.pending
         looks, deadline = 0, loop.time() + limits.OPERATION_TIMEOUT_S
         try:
-            for shard in wanted:
+            for shard in self._quickest(wanted, loop.time()):
                 if any(map(self._peers.is_up, nodes := self.candidates(shard))):
                     asking.launch(shard, nodes)
                 else:
@@ -265,6 +270,18 @@ class SegmentSource:
         finally:
             asking.close()
         return got
+
+    def _quickest(self, wanted: Sequence[int], now: float) -> Sequence[int]:
+        """Those, or where k are needed anyway, parity in place of such as would be later by more than HEDGE_S."""
+        k, owed_s = self.ref.k, self.backlog.seconds
+        if len(wanted) < k or all([owed_s(self._holders[shard][0], now) <= HEDGE_S for shard in wanted]):
+            return wanted
+        waits = [
+            (owed_s(nodes[0], now) + HEDGE_S * (shard >= k), shard)
+            for shard in self._holders
+            if (nodes := list(filter(self._peers.is_up, self.candidates(shard))))
+        ]
+        return [shard for _, shard in sorted(waits)[:k]] if len(waits) >= k else wanted
 
     def candidates(self, shard: int) -> list[NodeId]:
         """Who may have it."""
@@ -310,7 +327,9 @@ class SegmentSource:
 class _Asking:
     """Cells of stripes first..last, shard by shard as they come. Answers are verified where they arrive, in no task."""
 
-    def __init__(self, source: SegmentSource, peers: Peers, wanted: Sequence[int], first: int, last: int) -> None:
+    def __init__(
+        self, source: SegmentSource, peers: Peers, wanted: Sequence[int], first: int, last: int, usual_s: float
+    ) -> None:
         self._source = source
         self._peers = peers
         self._wanted = frozenset(wanted)
@@ -319,6 +338,7 @@ class _Asking:
         self._bell = Bell()
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
+        self._unusual_at = self._began + min(2 * usual_s, USUAL_MAX_S)
         self._went_on = 0.0  # when the wait began, or a shard came since
         self._has_news = False  # there is something to decide: enough has come, or a shard failed
         self.got: dict[int, list[memoryview]] = {}
@@ -347,7 +367,7 @@ class _Asking:
         self._went_on = self._now()
         while not self._has_news:
             pending = len(self.pending)
-            await self._bell.wait(self._went_on + self._hedge_s - self._now())
+            await self._bell.wait(max(self._went_on + self._hedge_s, self._unusual_at) - self._now())
             if len(self.pending) == pending and not self._has_news:
                 return True
         self._has_news = False
@@ -362,13 +382,20 @@ class _Asking:
         source, stripes = self._source, self._stripes
         fragment = FragmentId(source.ref.id, source.segment, shard)
         offset, length = source.shape.cell_offset(stripes.start), window_length(source.shape, shard, stripes)
-        told = partial(self._told, fragment, nodes[1:])
+        told = partial(self._told, fragment, nodes[1:], source.backlog.begin(nodes[0], self._now()))
         self._peers.send(nodes[0], FragRead(fragment.pack(), offset, length), b"", told, timeout_s=READ_TIMEOUT_S)
 
     def _told(
-        self, fragment: FragmentId, others: list[NodeId], node: NodeId, reply: Reply | ObjstoreError, payload: Buffer
+        self,
+        fragment: FragmentId,
+        others: list[NodeId],
+        number: int,
+        node: NodeId,
+        reply: Reply | ObjstoreError,
+        payload: Buffer,
     ) -> None:
         shard, source = fragment.shard, self._source
+        source.backlog.end(node, number)
         if shard not in self.pending:
             return
         if isinstance(reply, ObjstoreError):

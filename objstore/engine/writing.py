@@ -138,9 +138,10 @@ class BlobWriter:
                 if windows.is_last:
                     break
                 del windows  # else it would stand in line too
-                if ticket.is_wanted:
+                if is_wanted := ticket.is_wanted:
                     await writer.drain()
-                    ticket.note_progress()
+                ticket.note_progress()
+                if is_wanted:
                     ticket.give_back()
                 if is_quick or ticket.is_held:
                     await ticket.borrow(CLIENT_S)

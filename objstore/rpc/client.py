@@ -1,5 +1,7 @@
 """The client side of RPC: one pipelined connection per address, made when it is first needed; by the local socket of a
-process on this machine where it has one (`sockets`).
+process on this machine where it has one (`sockets`). To another machine there is a second one for shards: they fill a
+network for a second or more, and behind them rounds on registers would be late, and a node that is asked whether it
+lives would seem dead.
 
 A call is one entry in the table of its connection: no task, no timer of its own (a connection has one timer, set
 to its earliest deadline). Nothing is retried here; whoever calls knows whether a repetition is safe.
@@ -22,15 +24,16 @@ from typing import Final, cast
 
 from objstore.model.buffers import fresh_buffer
 from objstore.model.errors import CODES, DeadlineExceeded, ObjstoreError, Overloaded, Unreachable
-from objstore.model.limits import CONNECT_TIMEOUT_S
+from objstore.model.limits import CONNECT_TIMEOUT_S, KIB
 from objstore.ports import BLOCK, Told
 from objstore.rpc import arena
 from objstore.rpc.link import Link, keep_freed_blocks
-from objstore.rpc.sockets import connect_locally, split_address
+from objstore.rpc.sockets import connect_locally, is_local, split_address
 from objstore.wire.connection import NONCE_BYTES, Connection, Established, Event, NotUnderstood, ReplyReceived, Side
 from objstore.wire.frames import Buffer, id_of
 from objstore.wire.messages import ErrorReply, InRoom, Named, Ok, Reply, Request, Shared
 
+BULK_BYTES_MIN: Final = 32 * KIB  # of a shard in one message, from which on it takes the second connection
 CALLS_MAX: Final = 16_384  # waiting on one connection
 _TIMER_SLACK_S: Final = 0.001  # timers of some loops fire up to a millisecond early
 _OFFER_S: Final = 60.0  # nobody waits for it
@@ -38,6 +41,7 @@ _OFFER_S: Final = 60.0  # nobody waits for it
 logger = logging.getLogger(__name__)
 
 _Answer = tuple[Reply, bytes | memoryview]
+_BULK: Final = " bulk"  # a lane is an address, with this after it for its second connection
 
 
 class TcpTransport:
@@ -58,7 +62,7 @@ class TcpTransport:
         self._secret = secret
         self._connect_timeout_s = connect_timeout_s
         self._calls_max = calls_max
-        self._links: dict[str, _ClientLink] = {}  # those that can take calls
+        self._links: dict[str, _ClientLink] = {}  # by lane; those that can take calls
         self._attempts: dict[str, asyncio.Task[_ClientLink | Unreachable]] = {}
         self._waiting: set[asyncio.Task[None]] = set()  # requests of `send` for whom a connection is being made
         self._closed = False
@@ -69,16 +73,18 @@ class TcpTransport:
     ) -> tuple[Reply, bytes | memoryview]:
         """See ports.Transport. The bytes of `payload` must not be changed any more, even after an error."""
         deadline = asyncio.get_running_loop().time() + timeout_s
-        link = self._links.get(address) or await self._connect(address, deadline)
+        lane = _lane(address, request, payload)
+        link = self._links.get(lane) or await self._connect(lane, deadline)
         return await link.start(request, payload, deadline)
 
     def send(self, address: str, request: Request, payload: Buffer, *, timeout_s: float, told: Told) -> None:
         """See ports.Transport."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        link = self._links.get(address)
+        lane = _lane(address, request, payload)
+        link = self._links.get(lane)
         if link is None:
-            waiting = loop.create_task(self._send_later(address, request, payload, deadline, told))
+            waiting = loop.create_task(self._send_later(lane, request, payload, deadline, told))
             self._waiting.add(waiting)
             waiting.add_done_callback(self._waiting.discard)
             return
@@ -87,10 +93,10 @@ class TcpTransport:
         except ObjstoreError as error:
             loop.call_soon(told, error, b"")
 
-    async def _send_later(self, address: str, request: Request, payload: Buffer, deadline: float, told: Told) -> None:
+    async def _send_later(self, lane: str, request: Request, payload: Buffer, deadline: float, told: Told) -> None:
         """To whom there is no connection yet."""
         try:
-            (await self._connect(address, deadline)).send(request, payload, deadline, told)
+            (await self._connect(lane, deadline)).send(request, payload, deadline, told)
         except ObjstoreError as error:
             told(error, b"")
 
@@ -114,14 +120,15 @@ class TcpTransport:
             link.abort("this side was closed")
         await asyncio.gather(*attempts, *(link.ended for link in links), return_exceptions=True)
 
-    async def _connect(self, address: str, deadline: float) -> _ClientLink:
-        """A new connection, by an attempt that all calls to this address share."""
+    async def _connect(self, lane: str, deadline: float) -> _ClientLink:
+        """A new connection, by an attempt that all calls in this lane share."""
+        address = lane.removesuffix(_BULK)
         if self._closed:
             raise Unreachable(f"{address} was not asked: this side was closed")
         loop = asyncio.get_running_loop()
-        attempt = self._attempts.get(address)
+        attempt = self._attempts.get(lane)
         if attempt is None:
-            attempt = self._attempts[address] = loop.create_task(self._attempt(address))
+            attempt = self._attempts[lane] = loop.create_task(self._attempt(lane, address))
         await asyncio.wait((attempt,), timeout=max(0.0, deadline - loop.time()))
         if not attempt.done():
             raise DeadlineExceeded(f"{address}: no connection before the deadline of this call")
@@ -132,10 +139,10 @@ class TcpTransport:
             raise Unreachable(str(outcome))  # one exception object per call
         return outcome
 
-    async def _attempt(self, address: str) -> _ClientLink | Unreachable:
+    async def _attempt(self, lane: str, address: str) -> _ClientLink | Unreachable:
         try:
             async with asyncio.timeout(self._connect_timeout_s):
-                return await self._open(address, connect_locally(address))
+                return await self._open(lane, address, connect_locally(address))
         except TimeoutError:
             return Unreachable(f"{address}: no answer within {self._connect_timeout_s:g} s of connecting")
         except OSError as error:
@@ -145,14 +152,14 @@ class TcpTransport:
         except ObjstoreError as error:
             return Unreachable(str(error))
         finally:
-            del self._attempts[address]
+            del self._attempts[lane]
 
-    async def _open(self, address: str, sock: socket.socket | None) -> _ClientLink:
+    async def _open(self, lane: str, address: str, sock: socket.socket | None) -> _ClientLink:
         """By TCP, or over the connected `sock`."""
         loop = asyncio.get_running_loop()
         host, port = split_address(address)
         connection = Connection(Side.CLIENT, self._secret, self.cluster_id, os.urandom(NONCE_BYTES))
-        link = _ClientLink(address, connection, self._links, self._calls_max, is_local=sock is not None)
+        link = _ClientLink(lane, connection, self._links, self._calls_max, is_local=sock is not None)
         try:
             if sock is not None:
                 await loop.create_unix_connection(lambda: link, sock=sock)
@@ -165,15 +172,21 @@ class TcpTransport:
         return link
 
 
+def _lane(address: str, request: Request, payload: Buffer) -> str:
+    has_shard = type(request) is Named and request.sealed and (request.answer_bytes or len(payload)) >= BULK_BYTES_MIN
+    return address + _BULK if has_shard and not is_local(address) else address
+
+
 class _ClientLink(Link):
     """A connection and the calls that wait on it. It is in `links` exactly while it can take calls."""
 
     def __init__(
-        self, address: str, connection: Connection, links: dict[str, _ClientLink], calls_max: int, *, is_local: bool
+        self, lane: str, connection: Connection, links: dict[str, _ClientLink], calls_max: int, *, is_local: bool
     ) -> None:
         super().__init__(connection)
         self.established: asyncio.Future[None] = self.loop.create_future()
-        self._address = address
+        self._lane = lane
+        self._address = lane.removesuffix(_BULK)
         self._links = links
         self._calls_max = calls_max
         self._calls: dict[int, tuple[Told, float]] = {}  # by request id, with the deadline
@@ -267,7 +280,7 @@ class _ClientLink(Link):
             else:
                 told(reply, event.payload)
         elif isinstance(event, Established):
-            self._links[self._address] = self
+            self._links[self._lane] = self
             self.established.set_result(None)
         else:
             assert isinstance(event, NotUnderstood)
@@ -276,8 +289,8 @@ class _ClientLink(Link):
             told(Unreachable(f"{self._address}: the answer is {event.reason}"), b"")
 
     def on_lost(self, reason: str) -> None:
-        if self._links.get(self._address) is self:
-            del self._links[self._address]
+        if self._links.get(self._lane) is self:
+            del self._links[self._lane]
         if self._timer is not None:
             self._timer.cancel()
         if self._arena is not None:

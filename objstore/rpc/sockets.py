@@ -12,6 +12,7 @@ import os
 import socket
 import struct
 import sys
+from functools import lru_cache
 from typing import Final
 
 from objstore.model.errors import InvalidRequest
@@ -84,6 +85,12 @@ def peer_of(sock: socket.socket) -> tuple[int, int]:
     """Process and user at the other end of a local socket."""
     pid, user, _ = _PEER.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
     return pid, user
+
+
+@lru_cache(1024)
+def is_local(address: str) -> bool:
+    """Whether there may be a local socket beside it."""
+    return _local_name(address) is not None
 
 
 def _local_name(address: str) -> str | None:

@@ -117,6 +117,19 @@ class Network:
         run("ip", "-n", self._prefix + sender, "neighbour", "delete", self.address(receiver), "dev", "eth0")
 
     @contextlib.contextmanager
+    def narrowed(self, name: str, mbit_per_s: int) -> Iterator[None]:
+        """Its link carries so much in each direction, and queues for 50 ms before it loses packets."""
+        ends = (self._prefix + name, "eth0"), (self._prefix + "hub", f"p{self._numbers[name]}")
+        bucket = ("tbf", "rate", f"{mbit_per_s}mbit", "burst", "256k", "latency", "50ms")
+        for space, device in ends:
+            run("tc", "-n", space, "qdisc", "replace", "dev", device, "root", *bucket)
+        try:
+            yield
+        finally:
+            for space, device in ends:
+                run("tc", "-n", space, "qdisc", "delete", "dev", device, "root")
+
+    @contextlib.contextmanager
     def blocked(self, *pairs: tuple[str, str]) -> Iterator[None]:
         """(sender, receiver) each."""
         for pair in pairs:

@@ -1,4 +1,5 @@
-"""Links that break between living processes: nodes, gateways, repairers and coordinator, both ways and one way."""
+"""Links that break between living processes: nodes, gateways, repairers and coordinator, both ways and one way; and
+one that is full."""
 
 from __future__ import annotations
 
@@ -138,6 +139,22 @@ def test_packets_lost_in_one_direction_fail_no_request(cluster: NetCluster, dire
     with under_load(cluster, direction, "g1", "g2") as load:
         with cluster.network.blocked(*pairs):
             outlast(load)
+    nothing_failed(load)
+
+
+@pytest.mark.long
+def test_a_gateway_whose_link_is_full_for_long_fails_no_request(cluster: NetCluster) -> None:
+    """All at once, these bodies would take three times as long as a node may."""
+    datas = {f"crowd{number}": content(f"crowd{number}", size) for number, size in enumerate([8 << 20, 1 << 20] * 24)}
+
+    def put_and_get(key: str) -> bool:
+        with contextlib.closing(cluster.client("g1")) as client:
+            client.put("narrow", key, datas[key])
+            return client.request("GET", f"/narrow/{key}").body == datas[key]
+
+    with under_load(cluster, "narrow", "g1") as load, cluster.network.narrowed("g1", 300):
+        with ThreadPoolExecutor(len(datas), initializer=cluster.network.enter) as pool:
+            assert all(pool.map(put_and_get, datas))
     nothing_failed(load)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from objstore.engine import admission, listing, many, writing
-from objstore.engine.admission import LINES, Admission
+from objstore.engine.admission import AIM_S, LINES, Admission
 from objstore.engine.exact import ExactReader
 from objstore.engine.pages import agreed_pages
 from objstore.model import limits
@@ -40,7 +40,7 @@ def short_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("WEIGHT_MIN", "WEIGHT_MAX"):
         monkeypatch.setattr(admission, name, WINDOW)
     for name in ("small_writes", "large_writes", "small_reads", "large_reads"):
-        monkeypatch.setitem(LINES, name, LINES[name]._replace(room=4 * WINDOW))
+        monkeypatch.setitem(LINES, name, LINES[name]._replace(least=4 * WINDOW, most=4 * WINDOW))
 
 
 def with_cluster(case: Callable[[SimCluster], Coroutine[Any, Any, None]]) -> None:
@@ -49,7 +49,7 @@ def with_cluster(case: Callable[[SimCluster], Coroutine[Any, Any, None]]) -> Non
             await sim.engines[0].create_bucket("b")
             sim.loop.kill("repairer1")
             await case(sim)
-            assert all(line.free == line.rules.room for line in sim.engines[0].admission.lines.values())
+            assert not any(line.held for line in sim.engines[0].admission.lines.values())
 
     run(main, 2)
 
@@ -222,12 +222,12 @@ def test_few_lists_of_any_kind_are_made_at_a_time_however_long_they_take(monkeyp
         kinds += [partial(engine.list_parts, "b", "k", upload), partial(engine.bucket_entries)]
         lists = asyncio.gather(*[one() for one in kinds * 20])
         await asyncio.sleep(0.05)
-        assert engine.admission.waiting["lists"] == 100 - LINES["lists"].room
+        assert engine.admission.waiting["lists"] == 100 - LINES["lists"].most
         await lists
         assert not any(engine.admission.waiting.values())
 
     with_cluster(case)
-    assert crowd.most == LINES["lists"].room
+    assert crowd.most == LINES["lists"].most
 
 
 def test_lists_that_lack_nodes_do_not_fail_one_after_the_other() -> None:
@@ -254,7 +254,7 @@ def test_what_lists_name_is_read_some_at_a_time(monkeypatch: pytest.MonkeyPatch)
         monkeypatch.setattr(engine.registers, "peek", lambda _: None)
         for found in await asyncio.gather(*[engine.list_buckets() for _ in range(40)]):
             assert [bucket.name for bucket in found] == list("bcdef")
-        assert 2 < crowd.most <= 2 * LINES["lists"].room
+        assert 2 < crowd.most <= 2 * LINES["lists"].most
 
     with_cluster(case)
 
@@ -272,8 +272,34 @@ def test_those_who_never_wait_for_a_node_do_not_all_run_in_one_turn_of_the_loop(
         uses = asyncio.gather(*[use() for _ in range(100)])
         for _ in range(2):
             await asyncio.sleep(0)
-        assert 0 < done <= LINES["lists"].room
+        assert 0 < done <= LINES["lists"].most
         await uses
+
+    run(main, 0)
+
+
+def test_the_room_of_a_line_follows_the_speed_of_what_is_behind_it() -> None:
+    async def main() -> None:
+        lines, link, loop = Admission(), asyncio.Lock(), asyncio.get_running_loop()
+        line, held_s = lines.lines["small_writes"], list[float]()
+
+        async def send(mib_per_s: float) -> None:
+            with lines.to_write(MIB) as ticket:
+                await ticket.take()
+                began = loop.time()
+                async with link:
+                    await asyncio.sleep(1 / mib_per_s)
+            held_s.append(loop.time() - began)
+
+        for _ in range(100):
+            await send(1000)
+        assert line.room == line.rules.least, "nobody has needed more"
+        await asyncio.gather(*[send(20) for _ in range(300)])
+        assert max(held_s) < 2 * AIM_S and line.room == pytest.approx(20 * MIB * AIM_S, rel=0.15)
+        await asyncio.gather(*[send(1000) for _ in range(300)])
+        assert line.room == line.rules.most
+        await asyncio.gather(*[send(20) for _ in range(300)])
+        assert max(held_s[-150:]) < 1.5 * AIM_S
 
     run(main, 0)
 
@@ -282,7 +308,7 @@ def test_those_who_never_wait_for_a_node_do_not_all_run_in_one_turn_of_the_loop(
 def test_who_is_cancelled_leaves_his_place_to_the_next(when: str) -> None:
     async def main() -> None:
         line, loop = Admission(), asyncio.get_running_loop()
-        holders = [line.to_write(64 * MIB) for _ in range(LINES["large_writes"].room // admission.WEIGHT_MAX)]
+        holders = [line.to_write(64 * MIB) for _ in range(LINES["large_writes"].least // admission.WEIGHT_MAX)]
         for ticket in holders:
             await ticket.take()
 
@@ -302,6 +328,6 @@ def test_who_is_cancelled_leaves_his_place_to_the_next(when: str) -> None:
         await second
         assert first.cancelled() and loop.time() - began < STILL_S and not holders[1].is_wanted
         await asyncio.sleep(2 * STILL_S)
-        assert line.lines["large_writes"].free == LINES["large_writes"].room, "all have lapsed"
+        assert not line.lines["large_writes"].held, "all have lapsed"
 
     run(main, 0)

@@ -1,4 +1,4 @@
-"""A read goes round a node that hangs, and leaves nothing with it."""
+"""A read goes round a node that hangs, and leaves nothing with it; where all are slow it asks no more of them."""
 
 from __future__ import annotations
 
@@ -12,9 +12,11 @@ import pytest
 
 from objstore.codec.windows import open_window
 from objstore.engine import reading
+from objstore.wire.messages import FragRead
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
-from tests.unit.repair.rig import body
+from tests.unit.engine.test_admission import nodes_of, slow_down
+from tests.unit.repair.rig import body, get
 
 
 @pytest.mark.parametrize("shard", range(4))
@@ -47,5 +49,34 @@ def test_no_cell_outlives_a_read_for_which_a_node_is_late(shard: int, monkeypatc
             finally:
                 gc.enable()
                 sim.resume(late)
+
+    run(main, 5)
+
+
+@pytest.mark.parametrize("slow", ["one", "all"])
+def test_slow_nodes_make_no_more_shards_be_read(slow: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with SimCluster(5, nodes=6, repairer_count=1) as sim:
+            engine, data, loop = sim.engines[0], sim.random.randbytes(300_000), asyncio.get_running_loop()
+            await engine.create_bucket("b")
+            info = await engine.put_object("b", "k", body(data), len(data), {})
+            sim.loop.kill("repairer1")
+            topology, send, asked = engine.peers.topology, engine.peers.send, list[bool]()
+            first = topology.data_owners(topology.partition_of_blob(info.blobs[0].id, 0))[0]
+            for node in nodes_of(sim):
+                if slow == "all" or node.id == first:
+                    slow_down(node, 3.0 if slow == "one" else 0.5 if node.id == first else 0.2)
+
+            def counted(node: Any, request: Any, *rest: Any, **options: Any) -> None:
+                asked.append(isinstance(request, FragRead))
+                send(node, request, *rest, **options)
+
+            for _ in range(1 if slow == "one" else 8):
+                await get(engine, "b", "k")
+                await asyncio.sleep(0 if slow == "one" else 1)
+            monkeypatch.setattr(engine.peers, "send", counted)
+            began = loop.time()
+            assert await get(engine, "b", "k") == data and sum(asked) == 4
+            assert slow == "all" or loop.time() - began < reading.HEDGE_S
 
     run(main, 5)

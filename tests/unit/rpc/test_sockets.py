@@ -6,15 +6,16 @@ import asyncio
 import os
 import socket
 import sys
+from functools import partial
 
 import pytest
 
 from objstore.model.errors import InvalidRequest
-from objstore.rpc.client import TcpTransport
+from objstore.rpc.client import BULK_BYTES_MIN, TcpTransport
 from objstore.rpc.server import serve
 from objstore.rpc.sockets import connect_locally, join_address, listen_locally, split_address
-from objstore.wire.messages import Ok, Ping
-from tests.unit.rpc.scripted import CLUSTER, PATIENCE_S, SECRET, Run, Scripted, both_loops, cluster_of_two
+from objstore.wire.messages import Named, Ok, Ping, Request
+from tests.unit.rpc.scripted import CLUSTER, PATIENCE_S, SECRET, Answer, Run, Scripted, both_loops, cluster_of_two
 
 only_linux = pytest.mark.skipif(sys.platform != "linux", reason="names of local sockets are a thing of Linux")
 
@@ -116,3 +117,31 @@ def test_nobody_behind_the_name_is_none_and_so_is_a_full_backlog() -> None:
 def test_only_addresses_of_the_loopback_have_a_local_socket(address: str) -> None:
     assert listen_locally(address) is None
     assert connect_locally(address) is None
+
+
+@only_linux
+@both_loops
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])  # a name is taken for another machine
+def test_on_a_network_small_calls_do_not_wait_behind_shards(run: Run, host: str) -> None:
+    async def main() -> None:
+        go_on = asyncio.Event()
+
+        async def answer(request: Request, payload: bytes | memoryview) -> Answer:
+            if request == read or len(payload) >= BULK_BYTES_MIN:
+                await go_on.wait()
+            return Ok(), b""
+
+        read, write = Named("n1", b"read", True, BULK_BYTES_MIN), Named("n1", b"write", True)
+        async with cluster_of_two(Scripted(answer), in_flight_max=1) as (transport, server):
+            call = partial(transport.call, join_address(host, split_address(server.address)[1]), timeout_s=PATIENCE_S)
+            shards = asyncio.gather(call(read), call(write, bytes(BULK_BYTES_MIN)))
+            if host != "localhost":
+                go_on.set()
+            await call(Ping())
+            await call(write, b"small")
+            go_on.set()
+            await shards
+            assert len(transport._links) == (2 if host == "localhost" else 1)
+        assert not transport._links
+
+    run(main())
