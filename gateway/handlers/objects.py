@@ -114,23 +114,22 @@ async def delete_objects(call: Call) -> web.StreamResponse:
         raise S3Error("InvalidRequest", text)
     await call.access.check_deletes(call.bucket)
     document = await read_document(call)
+    await call.engine.get_bucket(call.bucket)
     with call.engine.admission.to_delete(len(document)) as ticket:
         await ticket.take()
         wanted = parse_delete(document)
-        began = call.settings.clock.monotonic()
-        await call.engine.get_bucket(call.bucket)
-        results = await apart(_delete_all(call, wanted.entries, ticket, began))
+        results = await apart(_delete_all(call, wanted.entries, ticket))
     return xml(answers.delete_result(results, wanted.quiet))
 
 
-async def _delete_all(call: Call, entries: Sequence[DeleteEntry], ticket: Ticket, began: float) -> list[_Result]:
+async def _delete_all(call: Call, entries: Sequence[DeleteEntry], ticket: Ticket) -> list[_Result]:
     """Versions of one key go one after the other: all are in one register, and many changes of it at once would only be
     in each other's way."""
     by_key: dict[str, list[int]] = {}
     for place, entry in enumerate(entries):
         by_key.setdefault(entry.key, []).append(place)
     ticket.lighten(len(by_key))
-    left = iter(by_key.values())
+    left, began = iter(by_key.values()), call.settings.clock.monotonic()
     results: dict[int, _Result] = {}
 
     async def work() -> None:

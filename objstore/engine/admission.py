@@ -6,7 +6,8 @@ as failed, and what was done is thrown away. Who waits here has no call under wa
 Whatever can ask much more of nodes than one round has a line: bodies, lists, deletes of many keys. What is small has
 one of its own, so that it does not wait behind what is large. Tickets *lapse* when their line stands still: their
 holders wait for nodes that do not answer, and keep nothing busy. While it moves, however slowly, none does: to let in
-more would make each slower still. Nothing here decides what becomes of a request.
+more would make each slower still. When one finds no quorum and nothing has moved in all that time, those who have long
+waited get the same answer: one after the other would take minutes, and all at once would overrun nodes that return.
 
 How many bytes are too many depends on network and disks, and on who else uses them. So the room of their lines follows
 the time for which tickets are held, as the window of TCP does its round trips: in each round it changes by the factor
@@ -19,6 +20,7 @@ import asyncio
 from collections import deque
 from typing import Final, NamedTuple
 
+from objstore.model.errors import QuorumLost
 from objstore.model.limits import KIB, MIB
 
 SMALL_BYTES_MAX: Final = 2 * MIB
@@ -28,7 +30,6 @@ SMALL_DELETE_BYTES_MAX: Final = 1 * KIB  # of the document that names the keys
 DELETES_AT_ONCE: Final = 128  # of one request: they share messages and syncs, and take a third less CPU than with 32
 _ENTRY_BYTES_MIN: Final = len("<Object><Key>k</Key></Object>")
 AIM_S: Final = 0.75  # a quarter of the time that a node has for a write
-_LEARNING: Final = 0.25  # weight of one piece of work in what is usual
 
 
 class Rules(NamedTuple):
@@ -44,8 +45,8 @@ LINES: Final = {
     "small_reads": Rules(8 * MIB, 64 * MIB),
     "large_reads": Rules(16 * MIB, 128 * MIB),
     "lists": Rules(16, 16, 0.5, pauses=True),  # with more a turn of the loop is so long that nodes seem late
-    "small_deletes": Rules(2 * DELETES_AT_ONCE, 2 * DELETES_AT_ONCE, pauses=True),
-    "large_deletes": Rules(2 * DELETES_AT_ONCE, 2 * DELETES_AT_ONCE, pauses=True),
+    "small_deletes": Rules(2 * DELETES_AT_ONCE, 2 * DELETES_AT_ONCE, 0.5, pauses=True),
+    "large_deletes": Rules(2 * DELETES_AT_ONCE, 2 * DELETES_AT_ONCE, 0.5, pauses=True),
 }
 
 
@@ -77,33 +78,45 @@ def _weight(size: int) -> int:
     return min(max(size, WEIGHT_MIN), WEIGHT_MAX)
 
 
+class _Waiting(NamedTuple):
+    ticket: Ticket
+    turn: asyncio.Future[None]
+    borrows: bool
+    since: float  # by the clock of the loop
+
+
 class Line:
     def __init__(self, name: str, rules: Rules, waiting: dict[str, int]) -> None:
         self.rules = rules
         self.room = rules.least
-        self.held = 0
+        self.taken = 0
+        self.borrowed = 0  # these ask nothing of nodes yet, and are bounded for their memory alone
         self.moves = 0  # pieces of work that have succeeded
-        self.usual_s = 0.0  # that the last of them took
-        self.again: deque[tuple[Ticket, asyncio.Future[None]]] = deque()  # go on with what they have begun
-        self.new: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
+        self.again: deque[_Waiting] = deque()  # go on with what they have begun
+        self.new: deque[_Waiting] = deque()
         self._name = name
         self._waiting = waiting
 
     def let_in(self) -> None:
         while waiting := self.again or self.new:
-            ticket, turn = waiting[0]
-            if not turn.cancelled():
-                if self.held + ticket.weight > self.room:
+            ticket, turn, borrows, _ = waiting[0]
+            if not turn.done():
+                free = self.rules.most - self.borrowed if borrows else self.room
+                if self.taken + ticket.weight > free:
                     break
-                self.held += ticket.weight
-                ticket.is_held = True
+                ticket.hold(borrowed=borrows)
                 turn.set_result(None)
             waiting.popleft()
         self._waiting[self._name] = len(self.again) + len(self.new)
 
+    def refuse(self, why: str) -> None:
+        long_ago = asyncio.get_running_loop().time() - self.rules.still_s
+        for one in (*self.again, *self.new):
+            if one.since <= long_ago and not one.turn.done():
+                one.turn.set_exception(QuorumLost(f"requests ahead of this one have failed: {why}"))
+
     def move(self, weight: int, took_s: float) -> None:
         self.moves += 1
-        self.usual_s += _LEARNING * (took_s - self.usual_s)
         if took_s > AIM_S or self.again or self.new:  # room that nobody needs is not known to be there
             more = int(weight * (AIM_S / max(took_s, AIM_S / 2) - 1))
             self.room = min(max(self.room + more, self.rules.least), self.rules.most)
@@ -115,16 +128,20 @@ class Ticket:
     def __init__(self, line: Line, weight: int) -> None:
         self.weight = weight
         self.is_held = False
+        self._is_borrowed = False  # while it is held
         self._line = line
         self._since: float | None = None  # when the present piece of work began, by the clock of the loop
+        self._lapsed_at: int | None = None  # moves of the line, when it stood still
         self._lapse: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Ticket:
         return self
 
-    def __exit__(self, error: object, *_: object) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         if error is None:
             self.note_progress()
+        elif isinstance(error, QuorumLost) and self._lapsed_at == self._line.moves:
+            self._line.refuse(str(error))
         self.give_back()
 
     @property
@@ -132,28 +149,31 @@ class Ticket:
         """Others wait."""
         return bool(self._line.again or self._line.new)
 
-    @property
-    def usual_s(self) -> float:
-        """How long the work of others has taken lately."""
-        return self._line.usual_s
-
     async def take(self, *, again: bool = False) -> None:
-        """Wait for it, unless it is held. `again`: for more of what was begun; that goes first."""
-        await self._wait(again=again)
+        """Wait for it, unless it is taken already. `again`: for more of what was begun; that goes first.
+        QuorumLost where those ahead have found none."""
+        if self._is_borrowed:
+            self._release()
+        await self._wait(again=again, borrows=False)
         self._since = asyncio.get_running_loop().time()
         self._keep_if_moved(-1)
 
     async def borrow(self, for_s: float) -> None:
-        """As `take`, but it lapses so long after that, whatever others do: for who is going to wait for a client."""
-        await self._wait(again=False)
+        """For who is going to wait for a client before he takes it. It lapses so long after, whatever others do."""
+        await self._wait(again=False, borrows=True)
         self._lapse = asyncio.get_running_loop().call_later(for_s, self.give_back)
+
+    def hold(self, *, borrowed: bool) -> None:
+        """By its line."""
+        self.is_held, self._is_borrowed = True, borrowed
+        self._count(self.weight)
 
     def lighten(self, weight: int) -> None:
         """No more than that will be needed."""
         spare = max(0, self.weight - weight)
         self.weight -= spare
         if self.is_held:
-            self._line.held -= spare
+            self._count(-spare)
             self._line.let_in()
 
     def note_progress(self) -> None:
@@ -163,27 +183,38 @@ class Ticket:
             self._line.move(self.weight, self._since - began)
 
     def give_back(self) -> None:
+        self._release()
+        self._line.let_in()
+
+    def _release(self) -> None:
         if self._lapse is not None:
             self._lapse.cancel()
             self._lapse = None
         if self.is_held:
-            self.is_held = False
-            self._line.held -= self.weight
-        self._line.let_in()
+            self._count(-self.weight)
+            self.is_held = self._is_borrowed = False
 
-    async def _wait(self, *, again: bool) -> None:
+    def _count(self, weight: int) -> None:
+        if self._is_borrowed:
+            self._line.borrowed += weight
+        else:
+            self._line.taken += weight
+
+    async def _wait(self, *, again: bool, borrows: bool) -> None:
         line = self._line
         if self._lapse is not None:
             self._lapse.cancel()
         if not self.is_held:
-            turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            (line.again if again else line.new).append((self, turn))
+            loop = asyncio.get_running_loop()
+            turn: asyncio.Future[None] = loop.create_future()
+            (line.again if again else line.new).append(_Waiting(self, turn, borrows, loop.time()))
             line.let_in()
             await (asyncio.sleep(0) if turn.done() and line.rules.pauses else turn)
 
     def _keep_if_moved(self, since: int) -> None:
         line = self._line
-        if line.moves == since:
-            self.give_back()
-        else:
+        if line.moves != since:
             self._lapse = asyncio.get_running_loop().call_later(line.rules.still_s, self._keep_if_moved, line.moves)
+        else:
+            self._lapsed_at = since
+            self.give_back()

@@ -1,14 +1,17 @@
-"""For how long each node has owed this process a shard: about so long the next one would take.
+"""For how long each node has owed this process a shard, and how long its last ones took.
 
 Any k shards will do. Who asks those with the shortest backlog goes round a node that is slow, and evens out the queues
-on a network that is full, where to ask for more shards later would take a third of it.
+on a network that is full. There all are late, and to ask for more shards for that would take a third of it.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 
 from objstore.model.ids import NodeId
+
+_LEARNING = 0.25  # weight of one shard in what is usual
 
 
 class Backlog:
@@ -16,6 +19,7 @@ class Backlog:
 
     def __init__(self) -> None:
         self._asked: defaultdict[NodeId, dict[int, float]] = defaultdict(dict)  # oldest first
+        self._usual_s: defaultdict[NodeId, float] = defaultdict(float)
         self._last = 0
 
     def begin(self, node: NodeId, now: float) -> int:
@@ -24,8 +28,15 @@ class Backlog:
         self._asked[node][self._last] = now
         return self._last
 
-    def end(self, node: NodeId, number: int) -> None:
-        del self._asked[node][number]
+    def end(self, node: NodeId, number: int, came_at: float | None) -> None:
+        """None: no shard came."""
+        asked_at = self._asked[node].pop(number)
+        if came_at is not None:
+            self._usual_s[node] += _LEARNING * (came_at - asked_at - self._usual_s[node])
 
     def seconds(self, node: NodeId, now: float) -> float:
         return now - next(iter(self._asked[node].values()), now)
+
+    def usual_s(self, nodes: Iterable[NodeId], k: int) -> float:
+        """For a shard of each of the k quickest of them: so the others, however slow, make nobody more patient."""
+        return sorted([self._usual_s[node] for node in nodes])[k - 1]

@@ -36,7 +36,8 @@ WIDE_BYTES = 128 * limits.MIB  # the fetches of a process share so much for furt
 WIDE_S = 0.25  # ... as many as came in this time lately,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much from each node
 HEDGE_S = 0.15  # a shard later than this gets company from a parity shard; the first has so long for each batch
-USUAL_MAX_S = 2.0  # up to here none is late before twice the usual time: on a full network more would come later still
+HEDGE_USUAL = 3.0  # none is late before so many usual times, as on a full network more would come later still;
+USUAL_MAX_S = 2.0  # but no longer than this
 READ_TIMEOUT_S = 4.0
 LOCATE_TIMEOUT_S = 2.0
 LOOKS_MAX = 7  # times everybody is asked where the shards of a segment are, before it counts as unreadable
@@ -240,7 +241,7 @@ class SegmentSource:
     ) -> dict[int, list[memoryview]]:
         """Cells of stripes first..last of the wanted shards, or of any k shards when some cannot be had."""
         k, loop = self.ref.k, asyncio.get_running_loop()
-        asking = _Asking(self, self._peers, wanted, first, last, ticket.usual_s)
+        asking = _Asking(self, self._peers, wanted, first, last)
         got, pending = asking.got, asking.pending
         looks, deadline = 0, loop.time() + limits.OPERATION_TIMEOUT_S
         try:
@@ -282,6 +283,9 @@ class SegmentSource:
             if (nodes := list(filter(self._peers.is_up, self.candidates(shard))))
         ]
         return [shard for _, shard in sorted(waits)[:k]] if len(waits) >= k else wanted
+
+    def usual_s(self) -> float:
+        return self.backlog.usual_s([nodes[0] for nodes in self._holders.values()], self.ref.k)
 
     def candidates(self, shard: int) -> list[NodeId]:
         """Who may have it."""
@@ -327,9 +331,7 @@ class SegmentSource:
 class _Asking:
     """Cells of stripes first..last, shard by shard as they come. Answers are verified where they arrive, in no task."""
 
-    def __init__(
-        self, source: SegmentSource, peers: Peers, wanted: Sequence[int], first: int, last: int, usual_s: float
-    ) -> None:
+    def __init__(self, source: SegmentSource, peers: Peers, wanted: Sequence[int], first: int, last: int) -> None:
         self._source = source
         self._peers = peers
         self._wanted = frozenset(wanted)
@@ -338,7 +340,7 @@ class _Asking:
         self._bell = Bell()
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
-        self._unusual_at = self._began + min(2 * usual_s, USUAL_MAX_S)
+        self._unusual_at = self._began + min(HEDGE_USUAL * source.usual_s(), USUAL_MAX_S)
         self._went_on = 0.0  # when the wait began, or a shard came since
         self._has_news = False  # there is something to decide: enough has come, or a shard failed
         self.got: dict[int, list[memoryview]] = {}
@@ -395,7 +397,7 @@ class _Asking:
         payload: Buffer,
     ) -> None:
         shard, source = fragment.shard, self._source
-        source.backlog.end(node, number)
+        source.backlog.end(node, number, None if isinstance(reply, ObjstoreError) else self._now())
         if shard not in self.pending:
             return
         if isinstance(reply, ObjstoreError):

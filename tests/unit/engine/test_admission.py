@@ -49,7 +49,7 @@ def with_cluster(case: Callable[[SimCluster], Coroutine[Any, Any, None]]) -> Non
             await sim.engines[0].create_bucket("b")
             sim.loop.kill("repairer1")
             await case(sim)
-            assert not any(line.held for line in sim.engines[0].admission.lines.values())
+            assert not any(line.taken or line.borrowed for line in sim.engines[0].admission.lines.values())
 
     run(main, 2)
 
@@ -133,6 +133,25 @@ def test_clients_that_stand_still_hold_up_nobody(short_lines: None) -> None:
             task.cancel()
         go_on.set()
         await asyncio.gather(*tasks[4:])
+
+    with_cluster(case)
+
+
+def test_uploads_that_send_nothing_do_not_need_the_room_that_nodes_are_known_to_have() -> None:
+    async def case(sim: SimCluster) -> None:
+        loop = asyncio.get_running_loop()
+
+        async def silent() -> AsyncIterator[bytes]:
+            yield await loop.create_future()
+
+        puts = [sim.engines[0].put_object("b", str(number), silent(), 8 * MIB, {}) for number in range(48)]
+        stalled, began = asyncio.gather(*puts, return_exceptions=True), loop.time()
+        await asyncio.sleep(0.05)
+        await put(sim, "quick", bytes(3 * MIB))
+        assert loop.time() - began < 1
+        stalled.cancel()
+        await asyncio.wait([stalled])
+        stalled.exception()
 
     with_cluster(case)
 
@@ -236,10 +255,34 @@ def test_lists_that_lack_nodes_do_not_fail_one_after_the_other() -> None:
         for machine in sim.machines[2:]:
             sim.kill(machine, dark=True)
         began = loop.time()
-        ends = await asyncio.gather(*[sim.engines[0].bucket_entries() for _ in range(48)], return_exceptions=True)
-        assert {type(end) for end in ends} == {QuorumLost} and loop.time() - began < limits.OPERATION_TIMEOUT_S + 1.5
+        ends = await asyncio.gather(*[sim.engines[0].bucket_entries() for _ in range(600)], return_exceptions=True)
+        assert {type(end) for end in ends} == {QuorumLost} and loop.time() - began < 2 * limits.OPERATION_TIMEOUT_S + 1
 
     with_cluster(case)
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_who_waits_shares_a_failure_only_if_nothing_has_succeeded_meanwhile(has_moved: bool) -> None:
+    async def main() -> None:
+        lines = Admission()
+
+        async def use(seconds: float, error: Exception | None = None) -> None:
+            with lines.to_write(8 * MIB) as ticket:
+                await ticket.take()
+                await asyncio.sleep(seconds)
+                if error is not None:
+                    raise error
+
+        async def after(seconds: float, work: Awaitable[None]) -> None:
+            await asyncio.sleep(seconds)
+            await work
+
+        failing = use(5, QuorumLost("no node"))
+        others = [after(0.1, use(1 if has_moved else 10)) for _ in range(20)]
+        _, *early, late = await asyncio.gather(failing, *others, after(4.9, use(1)), return_exceptions=True)
+        assert late is None and any(early) != has_moved
+
+    run(main, 0)
 
 
 def test_what_lists_name_is_read_some_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -328,6 +371,6 @@ def test_who_is_cancelled_leaves_his_place_to_the_next(when: str) -> None:
         await second
         assert first.cancelled() and loop.time() - began < STILL_S and not holders[1].is_wanted
         await asyncio.sleep(2 * STILL_S)
-        assert not line.lines["large_writes"].held, "all have lapsed"
+        assert not line.lines["large_writes"].taken, "all have lapsed"
 
     run(main, 0)

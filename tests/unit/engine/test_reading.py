@@ -80,3 +80,20 @@ def test_slow_nodes_make_no_more_shards_be_read(slow: str, monkeypatch: pytest.M
             assert slow == "all" or loop.time() - began < reading.HEDGE_S
 
     run(main, 5)
+
+
+def test_range_reads_do_not_get_used_to_a_slow_node() -> None:
+    async def main() -> None:
+        async with SimCluster(5, nodes=6, repairer_count=1) as sim:
+            engine, data, loop = sim.engines[0], sim.random.randbytes(300_000), asyncio.get_running_loop()
+            await engine.create_bucket("b")
+            info = await engine.put_object("b", "k", body(data), len(data), {})
+            topology = engine.peers.topology
+            first = topology.data_owners(topology.partition_of_blob(info.blobs[0].id, 0))[0]
+            slow_down(next(node for node in nodes_of(sim) if node.id == first), 0.5)
+            for _ in range(10):
+                began = loop.time()
+                assert [bytes(piece) async for piece in engine.read(info, 0, 10, None)] == [data[:10]]
+                assert loop.time() - began < 2 * reading.HEDGE_S
+
+    run(main, 5)
