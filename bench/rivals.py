@@ -32,6 +32,7 @@ class Row(NamedTuple):
     size: int
     connections: int
     objects: int = 0  # that it finds
+    times: int = 1  # as long as others: in a crowd each request takes seconds
 
     @property
     def name(self) -> str:
@@ -48,6 +49,7 @@ ROWS = (
     Row("list", KIB, 16, 5000),
     Row("folders", KIB, 16, 5000),
     Row("put", MIB, 16),
+    Row("put", MIB, 256, times=4),
     Row("get", MIB, 16, 256),
     Row("put", 64 * MIB, 4),
     Row("multipart", 16 * MIB, 4),
@@ -59,7 +61,8 @@ Rounds = Mapping[str, Sequence[Measured]]  # by server
 
 
 async def measure(servers: Sequence[Server], row: Row, seconds: float, rounds: int) -> Rounds:
-    phase = Phase(row.operation, row.size, row.connections, seconds, min(WARMUP_S, seconds), prepared=row.objects)
+    warmup_s = min(WARMUP_S, seconds) * row.times
+    phase = Phase(row.operation, row.size, row.connections, seconds * row.times, warmup_s, prepared=row.objects)
     async with sessions(servers) as opened:
         found = await in_turn([(session, phase) for session in opened], rounds)
     return {server.endpoint.name: one for server, one in zip(servers, found, strict=True)}
