@@ -20,6 +20,8 @@ async def bodies_of(registers: Registers, keys: Sequence[RegisterKey], *, with_d
         return bodies
     with registers.admission.to_list() as ticket:
         for at in range(0, len(keys), READS_AT_ONCE):
+            if at:
+                await asyncio.sleep(0)  # those that are known take no waiting, and may be 10,000
             await ticket.take(again=True)
             some = keys[at : at + READS_AT_ONCE]
             known = [registers.peek(key) for key in some]  # a task for each would cost more than all the rest
