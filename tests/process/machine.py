@@ -5,19 +5,13 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
-
-def run(*command: str) -> None:
-    """RuntimeError with what the program said."""
-    found = subprocess.run(command, capture_output=True, text=True, timeout=30)
-    if found.returncode:
-        raise RuntimeError(f"{' '.join(command)}: {found.stderr.strip()}")
+from bench.namespaces import Network, NoNamespaces, run
 
 
 def refuse(why: str) -> NoReturn:
@@ -41,6 +35,15 @@ def small_disk(path: Path, megabytes: int) -> Iterator[Path]:
         yield path
     finally:
         run("umount", "--lazy", str(path))  # lazy: files of processes that were just killed
+
+
+@contextlib.contextmanager
+def own_network(names: list[str]) -> Iterator[Network]:
+    try:
+        with Network(names) as network:
+            yield network
+    except NoNamespaces as error:
+        refuse(str(error))
 
 
 def need(program: str) -> None:

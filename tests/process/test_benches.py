@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from bench import rivals, scale, targets
+from bench import network, rivals, scale, targets
+from tests.process.machine import own_network
 
 SHORT = ["--seconds", "1", "--rounds", "1"]
 
@@ -42,6 +43,14 @@ def test_a_bucket_goes_through_deaths_and_deletes_and_no_request_fails(capsys: p
     assert scale.main(["--small", "35000", "--sharded", "1000", "--json"]) == 0
     rates = [one["value"] for one in json.loads(capsys.readouterr().out)["figures"] if one["unit"] == "op/s"]
     assert len(rates) == 4 and all(rates)
+
+
+@pytest.mark.long
+def test_a_narrow_link_is_measured_beside_what_it_carries(capsys: pytest.CaptureFixture[str]) -> None:
+    with own_network([]):  # or it is skipped
+        assert network.main(["gateway", "--only", "8MiB", "--seconds", "6", "--json"]) == 0
+    figures = json.loads(capsys.readouterr().out)["figures"]
+    assert [(one["what"][:3], round(one["of"])) for one in figures] == [("get", 120), ("put", 80)]
 
 
 def test_a_rival_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

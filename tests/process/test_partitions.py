@@ -11,12 +11,18 @@ from pathlib import Path
 
 import pytest
 
+from bench.namespaces import NetCluster, both_ways
 from objstore.model.limits import OPERATION_TIMEOUT_S
 from tests.process.load import Load, content
-from tests.process.namespaces import NetCluster, Network, both_ways
+from tests.process.machine import own_network
 from tests.process.outages import Outages
 
 NAMES = ["c1", *(f"n{i}" for i in range(1, 8)), "g1", "g2", "r1", "r2"]
+QUICK = {
+    "OBJSTORE_REPAIR__HEARTBEAT_S": "0.25",
+    "OBJSTORE_REPAIR__DOWN_AFTER_S": "1",
+    "OBJSTORE_REPAIR__OUT_AFTER_S": "3",
+}
 LASTING_S = 7.0  # longer than any time-out of a lease, a call or an operation
 MARGIN_S = 2.0  # of a machine that does other work
 REQUESTS = (
@@ -30,9 +36,9 @@ REQUESTS = (
 
 @pytest.fixture(scope="module")
 def _cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NetCluster]:
-    with Network(NAMES) as network:
+    with own_network(NAMES) as network:
         folder: Path = tmp_path_factory.mktemp("partitions")
-        with NetCluster(network, folder, nodes=7, code="4+2", gateways=2, repairers=2) as running:
+        with NetCluster(network, folder, nodes=7, code="4+2", gateways=2, repairers=2, settings=QUICK) as running:
             running.wait_healthy()
             yield running
 

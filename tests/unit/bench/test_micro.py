@@ -31,6 +31,8 @@ def test_every_bench_has_its_parameters_here() -> None:
         "repair",
         "idle",
         "choices",
+        "namespaces",
+        "network",
         "profile",
         "servers",
         "rivals",

@@ -1,4 +1,5 @@
-"""A cluster whose processes live in network namespaces of their own, joined by one bridge, so that links can be cut.
+"""A cluster whose processes live in network namespaces of their own, joined by one bridge, so that links can be cut
+or narrowed. For `bench.network`, and for tests.
 
 Nothing of it is in the machine's own network: the bridge has a namespace too, and clients enter one
 (`Network.inside`). Packets are lost in silence, as on a broken link, not refused: by taking a port of the bridge
@@ -11,11 +12,12 @@ import contextlib
 import ctypes
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
@@ -25,35 +27,47 @@ from objstore.admin.collect import observe
 from objstore.admin.snapshot import build
 from objstore.admin.status import Status
 from objstore.testing.s3client import S3Client
-from tests.meta.source import ROOT
-from tests.process.machine import need, refuse, run
 
 T = TypeVar("T")
 
+ROOT = Path(__file__).resolve().parents[1]
 CLONE_NEWNET = 0x40000000
 SUBNET = "10.77.0."
 NOBODY = "02:00:00:00:00:fe"
 SECRET, ACCESS_KEY, SECRET_KEY = "a secret of sixteen", "TESTKEY", "testsecret"
 CLIENT = "client"
+GATEWAY_PORT = 9000
 START_TIMEOUT_S = 40.0
+
+
+class NoNamespaces(Exception):
+    """This machine, or this user, cannot have them."""
+
+
+def run(*command: str) -> None:
+    """RuntimeError with what the program said."""
+    found = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    if found.returncode:
+        raise RuntimeError(f"{' '.join(command)}: {found.stderr.strip()}")
 
 
 class Network:
     """Namespaces by member name, each with the address SUBNET + number. Use it in a `with`."""
 
-    def __init__(self, names: list[str]) -> None:
+    def __init__(self, names: Sequence[str]) -> None:
         self._prefix = f"os{os.getpid() % 100_000}-"
         self._numbers = {name: number for number, name in enumerate([*names, CLIENT], 1)}
 
     def __enter__(self) -> Network:
-        need("ip")
+        if shutil.which("ip") is None:
+            raise NoNamespaces("ip is not installed: it is in the package iproute2")
         if os.geteuid() != 0:
-            refuse("only root may make network namespaces: run this test as root")
+            raise NoNamespaces("only root may make network namespaces: run this as root")
         try:
             self._make()
         except RuntimeError as error:
             self.remove()
-            refuse(f"this machine does not let its root make network namespaces ({error})")
+            raise NoNamespaces(f"this machine does not let its root make network namespaces ({error})") from None
         except BaseException:
             self.remove()
             raise
@@ -148,7 +162,17 @@ def both_ways(ones: list[str], others: list[str]) -> list[tuple[str, str]]:
 class NetCluster:
     """`objstore serve` for every member, each in its namespace."""
 
-    def __init__(self, network: Network, folder: Path, nodes: int, code: str, gateways: int, repairers: int) -> None:
+    def __init__(
+        self,
+        network: Network,
+        folder: Path,
+        nodes: int,
+        code: str,
+        gateways: int,
+        repairers: int,
+        settings: Mapping[str, str],
+    ) -> None:
+        """`settings`: as variables of the environment."""
         self.network = network
         self.nodes = [f"n{i}" for i in range(1, nodes + 1)]
         self.gateways = [f"g{i}" for i in range(1, gateways + 1)]
@@ -163,9 +187,7 @@ class NetCluster:
             "OBJSTORE_CLUSTER__INITIAL_NODES": str(nodes),
             "OBJSTORE_COORDINATOR__ADDRESS": f"{network.address('c1')}:7700",
             "OBJSTORE_GATEWAY__KEYS": f"{ACCESS_KEY}:{SECRET_KEY}",
-            "OBJSTORE_REPAIR__HEARTBEAT_S": "0.25",
-            "OBJSTORE_REPAIR__DOWN_AFTER_S": "1",
-            "OBJSTORE_REPAIR__OUT_AFTER_S": "3",
+            **settings,
         }
 
     def __enter__(self) -> NetCluster:
@@ -196,7 +218,7 @@ class NetCluster:
         self._processes.clear()
 
     def _start(self, role: str, name: str) -> None:
-        port = {"coordinator": 7700, "node": 7701, "gateway": 9000, "repairer": 0}[role]
+        port = {"coordinator": 7700, "node": 7701, "gateway": GATEWAY_PORT, "repairer": 0}[role]
         command = [sys.executable, "-P", "-m", "objstore", "serve", "--role", role, "--name", name]
         command += ["--data", str(self._folder / name), "--listen", f"{self.network.address(name)}:{port}"]
         command += [f"--zone={name}", f"--die-with-parent={os.getpid()}"]
@@ -218,7 +240,7 @@ class NetCluster:
 
     def client(self, gateway: str) -> S3Client:
         """To be used by threads that entered the network."""
-        return S3Client(f"http://{self.network.address(gateway)}:9000", ACCESS_KEY, SECRET_KEY, "us-east-1")
+        return S3Client(f"http://{self.network.address(gateway)}:{GATEWAY_PORT}", ACCESS_KEY, SECRET_KEY, "us-east-1")
 
     def status(self) -> Status:
         address = f"{self.network.address('c1')}:7700"
