@@ -133,6 +133,13 @@ _CATALOGUE = (
         "Bytes of objects that were read, from the cache of the gateway or from nodes. Inline ones are in neither.",
     ),
     Metric(
+        "objstore_s3_diverted_shards_total",
+        "counter",
+        ("gateway",),
+        ("node",),
+        "Shards that others took in place of a node that is much slower: look at its disk and its link.",
+    ),
+    Metric(
         "objstore_notify_deliveries_total",
         "counter",
         ("gateway",),

@@ -199,6 +199,7 @@ def of_traffic(traffic: Traffic) -> list[Family]:
         Family("objstore_s3_first_byte_seconds", {(op,): found for op, found in traffic.first_bytes.items()}),
         Family("objstore_s3_bytes_total", {("in",): traffic.bytes_in, ("out",): traffic.bytes_out}),
         Family("objstore_s3_data_read_bytes_total", {(source,): read for source, read in traffic.sources.items()}),
+        Family("objstore_s3_diverted_shards_total", {(node,): count for node, count in traffic.diverted.items()}),
         Family(
             "objstore_notify_deliveries_total",
             {

@@ -295,6 +295,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
             running = await serve_gateway(engine, settings, *split_address(section.listen))
         running.traffic.notified = sender.counts
         running.traffic.sources = engine.sources
+        running.traffic.diverted = engine.diverted
         context.exporter.add_cluster(context.config)
         pool = context.exporter.add_traffic(stack, running.traffic, count, context.pool)
         workers = Workers(context.argv, running.address, 0 if context.worker else count - 1, pool, running.share)

@@ -2,15 +2,19 @@
 
 Any k shards will do. Who asks those with the shortest backlog goes round a node that is slow, and evens out the queues
 on a network that is full. There all are late, and to ask for more shards for that would take a third of it.
+Who has one read at a time never sees a backlog: so a straggler has one without end.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from math import inf
 
+from objstore.engine.stragglers import Stragglers
 from objstore.model.ids import NodeId
 
+STRAGGLING_S = 0.01  # to decode in its place costs less
 _LEARNING = 0.25  # weight of one shard in what is usual
 
 
@@ -21,6 +25,7 @@ class Backlog:
         self._asked: defaultdict[NodeId, dict[int, float]] = defaultdict(dict)  # oldest first
         self._usual_s: defaultdict[NodeId, float] = defaultdict(float)
         self._last = 0
+        self.stragglers = Stragglers(STRAGGLING_S)
 
     def begin(self, node: NodeId, now: float) -> int:
         """Returns what `end` has to be given, whatever the answer."""
@@ -28,13 +33,16 @@ class Backlog:
         self._asked[node][self._last] = now
         return self._last
 
-    def end(self, node: NodeId, number: int, came_at: float | None) -> None:
-        """None: no shard came."""
-        asked_at = self._asked[node].pop(number)
-        if came_at is not None:
-            self._usual_s[node] += _LEARNING * (came_at - asked_at - self._usual_s[node])
+    def end(self, node: NodeId, number: int, now: float, *, came: bool) -> float:
+        """Returns how long it took."""
+        took_s = now - self._asked[node].pop(number)
+        if came:
+            self._usual_s[node] += _LEARNING * (took_s - self._usual_s[node])
+        return took_s
 
     def seconds(self, node: NodeId, now: float) -> float:
+        if self.stragglers.leaves_out(node, now):
+            return inf
         return now - next(iter(self._asked[node].values()), now)
 
     def usual_s(self, nodes: Iterable[NodeId], k: int) -> float:

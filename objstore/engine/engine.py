@@ -119,6 +119,7 @@ class Engine(Operations):
         self._reader = BlobReader(peers, cache_bytes)
         self.sources = self._reader.sources
         self._writer = BlobWriter(peers, starved_s)
+        self.diverted = self._writer.diverted
         registers = Registers(
             peers, clock, random, copying=True, boards=boards, room_bytes=room_bytes, starved_s=starved_s
         )

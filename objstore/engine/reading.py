@@ -25,7 +25,7 @@ from objstore.engine.cache import KEEP_S, REST_S, BlobCache, cut
 from objstore.engine.peers import Peers
 from objstore.engine.tasks import Bell
 from objstore.model import limits
-from objstore.model.errors import Corrupt, ObjstoreError, QuorumLost
+from objstore.model.errors import Corrupt, DeadlineExceeded, ObjstoreError, QuorumLost
 from objstore.model.ids import NodeId
 from objstore.model.manifest import BlobRef, FragmentId, segment_ranges
 from objstore.ports import Buffer
@@ -343,6 +343,8 @@ class _Asking:
         self._unusual_at = self._began + min(HEDGE_USUAL * source.usual_s(), USUAL_MAX_S)
         self._went_on = 0.0  # when the wait began, or a shard came since
         self._has_news = False  # there is something to decide: enough has come, or a shard failed
+        self._owed = 0  # answers, also those that are no longer of use
+        self._took_s: dict[NodeId, float] = {}
         self.got: dict[int, list[memoryview]] = {}
         self.pending: set[int] = set()  # answers for other shards are dropped
         self.tried: set[int] = set()
@@ -359,7 +361,9 @@ class _Asking:
         """Returns how many it lacks."""
         source = self._source
         left = [s for s in range(source.ref.k + source.ref.m) if s not in self.tried and source.candidates(s)]
-        chosen = sorted(left, key=lambda s: not self._peers.is_up(source.candidates(s)[0]))[: max(0, count)]
+        is_up, leaves_out, now = self._peers.is_up, source.backlog.stragglers.leaves_out, self._now()
+        first = {shard: source.candidates(shard)[0] for shard in left}
+        chosen = sorted(left, key=lambda s: (not is_up(first[s]), leaves_out(first[s], now)))[: max(0, count)]
         for shard in chosen:
             self.launch(shard, source.candidates(shard))
         return count - len(chosen)
@@ -384,8 +388,18 @@ class _Asking:
         source, stripes = self._source, self._stripes
         fragment = FragmentId(source.ref.id, source.segment, shard)
         offset, length = source.shape.cell_offset(stripes.start), window_length(source.shape, shard, stripes)
+        self._owed += 1
         told = partial(self._told, fragment, nodes[1:], source.backlog.begin(nodes[0], self._now()))
         self._peers.send(nodes[0], FragRead(fragment.pack(), offset, length), b"", told, timeout_s=READ_TIMEOUT_S)
+
+    def _note_time(self, node: NodeId, number: int, reply: Reply | ObjstoreError) -> None:
+        backlog, now, came = self._source.backlog, self._now(), not isinstance(reply, ObjstoreError)
+        took_s = backlog.end(node, number, now, came=came)
+        if came or isinstance(reply, DeadlineExceeded):
+            self._took_s[node] = took_s
+        self._owed -= 1
+        if not self._owed:
+            backlog.stragglers.compare(self._took_s, self._began, now)
 
     def _told(
         self,
@@ -397,7 +411,7 @@ class _Asking:
         payload: Buffer,
     ) -> None:
         shard, source = fragment.shard, self._source
-        source.backlog.end(node, number, None if isinstance(reply, ObjstoreError) else self._now())
+        self._note_time(node, number, reply)
         if shard not in self.pending:
             return
         if isinstance(reply, ObjstoreError):

@@ -52,6 +52,13 @@ class Route(msgspec.Struct, frozen=True):
     placer: Placer
     partition: int
     busy: Busy
+    took_s: dict[NodeId, float]  # for how long each node was waited for, unless it refused
+
+    def waited(self, node: NodeId, since: float, error: ObjstoreError | None = None) -> None:
+        """`since`: by the clock of the loop."""
+        before_s = self.took_s.pop(node, 0.0)
+        if error is None or isinstance(error, DeadlineExceeded):
+            self.took_s[node] = before_s + asyncio.get_running_loop().time() - since
 
 
 class Sink:
@@ -113,6 +120,7 @@ class OneShot(Sink):
         self.prefix = header
         self._request = FragPut(route.partition, fragment.pack())
         self._envelope: Buffer = b""
+        self._sent_at = 0.0
 
     def put(self, window: memoryview) -> None:
         self._envelope = b"".join((self._envelope, window)) if self._envelope else window
@@ -123,7 +131,7 @@ class OneShot(Sink):
         self._send()
 
     def _send(self) -> None:
-        self.asked = self.node
+        self.asked, self._sent_at = self.node, asyncio.get_running_loop().time()
         if self.node is None:
             self._route.busy.end(self._fragment.shard)
         else:
@@ -133,9 +141,11 @@ class OneShot(Sink):
         if node != self.asked:  # it was left, and is never asked again
             return
         if isinstance(reply, ObjstoreError):
+            self._route.waited(node, self._sent_at, reply)
             self.error, self.node = reply, self._route.placer.after_failure(node)
             self._send()
         else:
+            self._route.waited(node, self._sent_at)
             self.asked, self.is_durable = None, True
             self._route.busy.end(self._fragment.shard)
 
@@ -199,15 +209,20 @@ class Stream(Sink):
 
     async def _ask(self, node: NodeId, request: Request, payload: Buffer = b"", *, timeout_s: float) -> Reply:
         """As `Peers.call`, until `leave`."""
-        self.asked = node
+        self.asked, since = node, asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout(None) as self._waiting:
                 reply, _ = await self._route.peers.call(node, request, payload, timeout_s=timeout_s)
-                return reply
         except TimeoutError:
+            self._route.waited(node, since)
             raise _silent(node) from None
+        except ObjstoreError as error:
+            self._route.waited(node, since, error)
+            raise
         finally:
             self.asked = self._waiting = None
+        self._route.waited(node, since)
+        return reply
 
     async def _run(self) -> bool:
         try:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
@@ -29,6 +30,7 @@ from objstore.engine.peers import Peers
 from objstore.engine.placing import Placer
 from objstore.engine.rebuilding import Job, Rebuilder
 from objstore.engine.sinks import OPENING_S, PUT_TIMEOUT_S, Busy, OneShot, Route, Sink, Stream
+from objstore.engine.stragglers import Stragglers
 from objstore.engine.types import Placed
 from objstore.model import limits
 from objstore.model.cores import Starved, never_starved
@@ -37,6 +39,8 @@ from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.ports import Buffer
 from objstore.wire.messages import FragErase, Ping
+
+log = logging.getLogger(__name__)
 
 # Up to here an envelope is kept and sent whole, so that a handoff needs no rebuild: with k = 4, parts of 8 MiB.
 ONE_SHOT_BYTES_MAX = 2 * limits.MIB + 64 * limits.KIB
@@ -56,6 +60,7 @@ PROBE_S = 1.0  # a node that just failed shows first that it answers
 LATE_S = 0.1  # it is noticed after twice this that the answer of a node is late
 LEAST_S = 0.001  # is no time left: a timer need not move the clock by so little
 SILENT_S = 0.3  # for an answer to the question whether it lives; on a busy machine that takes a while
+STRAGGLING_S = 0.1  # a node that delays writes by less keeps its shards: repair has to carry home what others take
 PLACE_S = 20.0  # for one shard on one node: an answer that was lost is waited for much longer by repair
 
 # Without enough nodes the error comes in time; with m that hang there is time for those that stand in.
@@ -82,6 +87,8 @@ class BlobWriter:
         self._convoys = Convoys(FEW_SEGMENTS, WAITING_TIMES, starved_s)
         self._discards: set[asyncio.Task[None]] = set()
         self._writing = 0  # segments
+        self._stragglers = Stragglers(STRAGGLING_S)
+        self.diverted: dict[str, int] = {}  # by the name of a straggler: shards that others were given in its place
 
     @property
     def cluster_id(self) -> str:
@@ -110,7 +117,9 @@ class BlobWriter:
             try:
                 with self._peers.admission.to_write(ref.segment_length(segment)) as ticket:
                     await ticket.borrow(CLIENT_S)
-                    writer = SegmentWriter(self._peers, ref, segment, codec, label)
+                    writer = SegmentWriter(self._peers, ref, segment, codec, label, self._stragglers)
+                    for node in writer.relieved:
+                        self._note_diverted(node)
                     absent += [(segment, shard) for shard in await self._store(body, writer, ticket, update)]
             except BaseException:
                 self.discard((ref,))
@@ -120,6 +129,12 @@ class BlobWriter:
         if absent:
             ref = BlobRef(ref.id, size, codec_name, code.k, code.m, ref.cell_size, ref.segment_size, tuple(absent))
         return ref, md5.digest()
+
+    def _note_diverted(self, node: NodeId) -> None:
+        name = self._peers.topology.node(node).name
+        count = self.diverted[name] = self.diverted.get(name, 0) + 1
+        if str(count).rstrip("0") == "1":  # ever more seldom
+            log.warning("node %s is much slower than the others, which take its shards (%d so far)", name, count)
 
     async def _store(
         self, body: ExactReader, writer: SegmentWriter, ticket: Ticket, digest: Callable[[Buffer], object]
@@ -183,8 +198,12 @@ def _hash(cells: Iterable[Buffer], digest: Callable[[Buffer], object]) -> None:
 class SegmentWriter:
     """One segment on its way to its nodes: add all its windows in order, and finish; close if any of it fails."""
 
-    def __init__(self, peers: Peers, ref: BlobRef, segment: int, codec: Codec, label: BlobLabel) -> None:
+    def __init__(
+        self, peers: Peers, ref: BlobRef, segment: int, codec: Codec, label: BlobLabel, stragglers: Stragglers
+    ) -> None:
         topology = peers.topology
+        self._stragglers = stragglers
+        self._began = asyncio.get_running_loop().time()
         self._peers = peers
         self._ref = ref
         self._segment = segment
@@ -210,13 +229,18 @@ class SegmentWriter:
         )
         self.shape: SegmentShape = shape_of(self._header)
         owners, handoff = topology.data_owners(self.partition), partial(topology.handoff, self.partition)
-        placer = Placer(owners, handoff, peers.takes_data, peers.is_full)
+        self._fits = partial(topology.fits, self.partition)
+        placer = Placer(owners, handoff, peers.takes_data, peers.is_full, self._fits)
         if placer.owners_usable <= ref.k and sum(map(peers.takes_data, topology.node_ids)) <= ref.k:
             # So many do not die at once: more likely they cannot renew their leases.
-            placer = Placer(owners, handoff, peers.may_take_data, peers.is_full)
+            placer = Placer(owners, handoff, peers.may_take_data, peers.is_full, self._fits)
+        if slow := stragglers.left_out(self._began):
+            placer.relieve(slow)
+        self.relieved = placer.relieved
         self._busy = Busy()
         self._fragments = [FragmentId(ref.id, segment, shard) for shard in range(ref.k + ref.m)]
-        route = Route(peers, placer, self.partition, self._busy)
+        self._took_s: dict[NodeId, float] = {}
+        route = Route(peers, placer, self.partition, self._busy, self._took_s)
         self._sinks = [self._sink(route, fragment) for fragment in self._fragments]
         self._adding: asyncio.Task[None] | None = None
         self._hashing: asyncio.Future[None] | None = None
@@ -288,6 +312,7 @@ class SegmentWriter:
             if leaving is not None:
                 await leaving
             absent = await self._finish_sinks(deadline)
+        self._stragglers.compare(self._took_s, self._began, loop.time())
         if self._is_short(absent):  # those in line would learn it too late
             ticket.give_back()
         if absent:
@@ -412,6 +437,8 @@ class SegmentWriter:
             for node in order
             if node not in holding and (everybody or (peers.has_lease(node) and not peers.is_full(node)))
         ]
+        if self.relieved:  # owners they are, but another node of their zone may have their shard
+            free.sort(key=lambda node: not self._fits(node, holding))
         return free if absent else []
 
     async def _place(self, shard: int, node: NodeId, absent: list[int]) -> bool:

@@ -21,6 +21,7 @@ class Traffic(msgspec.Struct):
     in_flight: int = 0  # now
     waiting: dict[str, int] = {}  # now, in each line of `engine.admission`
     sources: dict[str, int] = {}  # cache or nodes -> bytes of objects read from there
+    diverted: dict[str, int] = {}  # name of a slow node -> shards that others took in its place
     notified: dict[str, dict[str, int]] = {}  # target of notifications -> delivered or failed -> count
     loop_lag: Histogram = msgspec.field(default_factory=Histogram)  # of the event loop that serves them
 
@@ -49,7 +50,8 @@ class Traffic(msgspec.Struct):
             ours = self.notified.setdefault(target, {})
             for result, count in by_result.items():
                 ours[result] = ours.get(result, 0) + count
-        for sums, counts in ((self.sources, other.sources), (self.waiting, other.waiting)):
+        plain = (self.sources, other.sources), (self.waiting, other.waiting), (self.diverted, other.diverted)
+        for sums, counts in plain:
             for name, count in counts.items():
                 sums[name] = sums.get(name, 0) + count
         for own, theirs in ((self.durations, other.durations), (self.first_bytes, other.first_bytes)):

@@ -13,7 +13,7 @@ kept. Nothing here knows which nodes are alive: who wants only live ones filters
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -106,6 +106,10 @@ class Topology:
         placement = self._data[self.epoch]
         return placement.by_zone(partition, placement.handoff(partition), beside)
 
+    def fits(self, partition: int, node: NodeId, beside: Sequence[NodeId]) -> bool:
+        """Is it one of those that come first in `handoff`? Then a shard is as safe there as at home."""
+        return self._data[self.epoch].fitting(partition, beside)(node)
+
     def meta_owners(self, partition: int, view: View) -> Owners:
         """By slot = replica index; substituted as data owners are."""
         return self._meta[view.epoch].owners(partition)
@@ -162,10 +166,14 @@ class _Placement:
         return known
 
     def by_zone(self, partition: int, nodes: Sequence[NodeId], beside: Sequence[NodeId]) -> Owners:
-        """Of `nodes` first those that could be owners, and whose zone has room for a shard more than `beside`."""
+        """Of `nodes` first those that are `fitting`."""
+        return tuple(sorted(nodes, key=self.fitting(partition, beside), reverse=True))  # stable all the same
+
+    def fitting(self, partition: int, beside: Sequence[NodeId]) -> Callable[[NodeId], bool]:
+        """Could a node be an owner, and has its zone room for a shard more than `beside`?"""
         used, most = self._zones(beside), max(self._zones(self._base(partition)).values(), default=0)
         able = self._placed.difference(self._out)
-        return tuple(sorted(nodes, key=lambda node: node not in able or used[self._members[node].zone] >= most))
+        return lambda node: node in able and used[self._members[node].zone] < most
 
     def _base(self, partition: int) -> Owners:
         return tuple(self._layout_nodes[node] for node in self._rows[partition])

@@ -50,3 +50,23 @@ def test_a_stand_in_is_chosen_beside_where_the_other_shards_are_by_then() -> Non
     assert [placer.first(i) for i in range(3)] == ["d", "b", "c"]
     assert placer.after_failure(NodeId("b")) == "e" and placer.after_failure(NodeId("d")) == "f"
     assert asked == ["bc", "dc", "ec"]
+
+
+def test_a_slow_node_is_relieved_only_by_one_that_fits_and_is_left_over_and_not_slow_itself() -> None:
+    def first(handoff: str, dead: str = "", unfit: str = "", slow: str = "a") -> list[NodeId | None]:
+        placer = Placer(
+            nodes("a b c"), lambda _: nodes(handoff), lambda node: node not in dead, fits=lambda n, _: n not in unfit
+        )
+        placer.relieve(nodes(slow))
+        return [placer.first(i) for i in range(3)]
+
+    assert first("d e") == ["d", "b", "c"]
+    assert first("d e", unfit="d") == first("d e", slow="a d") == ["e", "b", "c"]
+    assert first("d", unfit="d") == ["a", "b", "c"]
+    assert first("d", dead="c") == ["a", "b", "d"]
+
+
+def test_who_was_relieved_stands_in_once_after_others_that_fit_and_before_those_that_do_not() -> None:
+    placer = Placer(nodes("a b c"), lambda _: nodes("d e f"), lambda _: True, fits=lambda node, _: node != "f")
+    placer.relieve(nodes("a"))
+    assert [placer.after_failure(failed) for failed in nodes("d e a f")] == ["e", "a", "f", None]

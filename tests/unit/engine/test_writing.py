@@ -22,11 +22,10 @@ from objstore.model.errors import ObjstoreError, Overloaded
 from objstore.model.ids import NodeId
 from objstore.model.limits import MIB
 from objstore.model.manifest import BlobRef
-from objstore.node.service import _Handler
 from objstore.node.streams import IDLE_S
 from objstore.placement.topology import Topology
 from objstore.ports import Buffer, Payload
-from objstore.wire.messages import FragCommit, FragLocate, FragLocated, FragPut, FragWrite, Reply
+from objstore.wire.messages import FragLocate, FragLocated, FragPut, FragWrite, Reply
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.sim.runner import small_sizes
@@ -125,43 +124,6 @@ def test_what_an_acknowledged_blob_lacks_is_on_its_list(seed: int) -> None:
 
     with small_sizes():
         run(main, seed)
-
-
-@pytest.mark.parametrize("size", [300_000, 9_000_000])
-def test_a_slow_node_that_lives_keeps_its_shard(size: int) -> None:
-    """Only one that is silent is left early. Were it the slow ones too, in a cluster with one slow disk each write
-    would put shards elsewhere, for repair to carry home."""
-
-    async def main() -> None:
-        async with SimCluster(4, nodes=8, repairer_count=1) as sim:
-            engine = sim.engines[0]
-            await engine.create_bucket("b")
-            sim.loop.kill("repairer1")
-            slow = sim.machines[0].service
-            assert slow is not None
-
-            def slowly(handler: _Handler) -> _Handler:
-                async def handle(request: Any, payload: Buffer) -> tuple[Reply, Payload]:
-                    await asyncio.sleep(1.0)
-                    return await handler(request, payload)
-
-                return handle
-
-            del slow._quick[FragPut]
-            for kind in (FragPut, FragCommit):
-                slow._handlers[kind] = slowly(slow._handlers[kind])
-            stored = 0
-            for number in range(4):
-                info = await engine.put_object("b", f"k{number}", body(bytes(size)), size, {})
-                [blob] = info.blobs
-                topology = engine.peers.topology
-                owners = topology.data_owners(topology.partition_of_blob(blob.id, 0))
-                found = await shards_of(engine.peers, blob, 0)
-                assert {shards[0]: node for node, shards in found.items() if shards} == dict(enumerate(owners))
-                stored += slow.id in owners
-            assert stored
-
-    run(main, 4)
 
 
 def test_a_client_may_take_longer_for_a_window_than_a_node_keeps_a_silent_stream() -> None:

@@ -1,0 +1,64 @@
+"""Nodes that answer, but again and again much later than the others: a failing disk, a link that fell back. Pure.
+
+A node is only ever compared with those that had the same work at the same moment, so a gateway, a network or a client
+that is slow makes nobody a straggler. Each round in which it is late is a strike, each in which it is not takes one
+back; what was under way together is one round, as one hiccup delays all of that. With STRIKES it is left out for a
+while, where others can do its part. Then it gets work as usual, and one strike sends it off again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from math import inf
+
+from objstore.model.ids import NodeId
+
+LATE_TIMES = 3.0  # as long as the median
+STRIKES = 3
+PAUSE_TIMES = 20.0  # its delay: so it costs a twentieth of the time to see whether it is still slow
+PAUSE_MAX_S = 60.0
+
+
+@dataclass(slots=True)
+class _Record:
+    strikes: int = 0
+    struck_at: float = -inf
+    counted_at: float = -inf  # for or against it
+    left_out_until: float = -inf
+
+
+class Stragglers:
+    """Times are monotonic seconds. `delay_s`: a shorter one is not worth the way round."""
+
+    def __init__(self, delay_s: float) -> None:
+        self._delay_s = delay_s
+        self._records: dict[NodeId, _Record] = {}
+
+    def compare(self, took_s: Mapping[NodeId, float], began: float, now: float) -> None:
+        """For their equal parts of one piece of work. Of those that failed only who was waited for in vain."""
+        if len(took_s) < 2:
+            return
+        median_s = sorted(took_s.values())[(len(took_s) - 1) // 2]
+        in_time_s = max(LATE_TIMES * median_s, median_s + self._delay_s)
+        for node, seconds in took_s.items():
+            if seconds > in_time_s:
+                self._strike(self._records.setdefault(node, _Record()), seconds - median_s, began, now)
+            elif (record := self._records.get(node)) and began >= record.counted_at:
+                record.strikes, record.counted_at = record.strikes - 1, now
+                if not record.strikes:
+                    del self._records[node]
+
+    @staticmethod
+    def _strike(record: _Record, delay_s: float, began: float, now: float) -> None:
+        if began >= record.struck_at:
+            record.strikes = min(record.strikes + 1, STRIKES)
+            record.struck_at = record.counted_at = now
+        if record.strikes == STRIKES:
+            record.left_out_until = max(record.left_out_until, now + min(PAUSE_TIMES * delay_s, PAUSE_MAX_S))
+
+    def leaves_out(self, node: NodeId, now: float) -> bool:
+        return node in self._records and now < self._records[node].left_out_until
+
+    def left_out(self, now: float) -> list[NodeId]:
+        return [node for node in self._records if self.leaves_out(node, now)]
