@@ -80,18 +80,24 @@ class BlobCache:
                 self._drop(batch)
         return held.buffers
 
+    def note(self, batch: Batch, length: int, now: float) -> _Held | None:
+        """It is read, and not from here. Returns what was known of it before."""
+        held = self._held.get(batch)
+        if held is not None:
+            held.misses += 1
+        elif self.bytes + _ENTRY_BYTES <= self._bytes_max:
+            self._held[batch] = _Held(length, now)
+            self._wanted += length
+            self.bytes += _ENTRY_BYTES
+        return held
+
     def _admitted(self, batch: Batch, length: int, size: int, now: float) -> _Held | None:
         """Notes the read. If it is time to keep the batch, and there is room, that is taken."""
         if max(self._wanted, self.bytes + size) > self._bytes_max:
             self.let_go(now)
-        held = self._held.get(batch)
+        held = self.note(batch, length, now)
         if held is None:
-            if self.bytes + _ENTRY_BYTES <= self._bytes_max:
-                self._held[batch] = _Held(length, now)
-                self._wanted += length
-                self.bytes += _ENTRY_BYTES
             return None
-        held.misses += 1
         blob, segment, _ = batch
         is_due = self._wanted <= self._bytes_max or held.misses > (blob[-1] + segment) % max(1, length // CROWDED_BYTES)
         if not is_due or held.buffers or self.bytes + size > self._bytes_max:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.sim.canaries.canary import Canary, Edit
 
 WRITING = "objstore.engine.writing"
-READING = "objstore.engine.reading"
+GATHERING = "objstore.engine.gathering"
 OBJECTS = "objstore.engine.objects"
 BUCKETS = "objstore.engine.buckets"
 MULTIPART = "objstore.engine.multipart"
@@ -34,7 +34,7 @@ CANARIES = (
     ),
     Canary(
         "handoff forgotten",
-        READING,
+        GATHERING,
         (Edit("await self._locate_all(everybody=looks > 0)", "pass"),),
         "ambush handoff",
         "a read looks for shards where they belong only, not where they were handed off",
@@ -43,7 +43,7 @@ CANARIES = (
     ),
     Canary(
         "hedge not verified",
-        READING,
+        GATHERING,
         (
             Edit(
                 "open_window(fragment, source.shape, self._stripes, payload)",

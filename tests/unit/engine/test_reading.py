@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from objstore.codec.windows import open_window
-from objstore.engine import reading
+from objstore.engine import gathering
 from objstore.wire.messages import FragRead
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -28,7 +28,7 @@ def test_no_cell_outlives_a_read_for_which_a_node_is_late(shard: int, monkeypatc
         windows.append(weakref.ref(memory := array("B", bytes(window))))
         return open_window(fragment, shape, stripes, memoryview(memory))
 
-    monkeypatch.setattr(reading, "open_window", watched)
+    monkeypatch.setattr(gathering, "open_window", watched)
 
     async def main() -> None:
         async with SimCluster(5, nodes=6, repairer_count=1) as sim:
@@ -43,7 +43,7 @@ def test_no_cell_outlives_a_read_for_which_a_node_is_late(shard: int, monkeypatc
             gc.disable()
             try:
                 assert b"".join([bytes(piece) async for piece in engine.read(info, 0, len(data), None)]) == data
-                assert reading.HEDGE_S <= loop.time() - began < 2 * reading.HEDGE_S
+                assert gathering.HEDGE_S <= loop.time() - began < 2 * gathering.HEDGE_S
                 await asyncio.sleep(0.1)
                 assert len(windows) == 4 and not any(window() is not None for window in windows)
             finally:
@@ -77,7 +77,7 @@ def test_slow_nodes_make_no_more_shards_be_read(slow: str, monkeypatch: pytest.M
             monkeypatch.setattr(engine.peers, "send", counted)
             began = loop.time()
             assert await get(engine, "b", "k") == data and sum(asked) == 4
-            assert slow == "all" or loop.time() - began < reading.HEDGE_S
+            assert slow == "all" or loop.time() - began < gathering.HEDGE_S
 
     run(main, 5)
 
@@ -94,6 +94,6 @@ def test_range_reads_do_not_get_used_to_a_slow_node() -> None:
             for _ in range(10):
                 began = loop.time()
                 assert [bytes(piece) async for piece in engine.read(info, 0, 10, None)] == [data[:10]]
-                assert loop.time() - began < 2 * reading.HEDGE_S
+                assert loop.time() - began < 2 * gathering.HEDGE_S
 
     run(main, 5)

@@ -140,7 +140,9 @@ def test_repair_carries_home_what_others_took() -> None:
     with_rig(case, nodes=8)
 
 
-@pytest.mark.parametrize("shape", [{"nodes": 6, "zones": 3}, {"nodes": 7, "zones": 3}, {"nodes": 9, "zones": 3}], ids=str)
+@pytest.mark.parametrize(
+    "shape", [{"nodes": 6, "zones": 3}, {"nodes": 7, "zones": 3}, {"nodes": 9, "zones": 3}], ids=str
+)
 def test_no_safety_is_given_for_it(shape: dict[str, int]) -> None:
     """With seven nodes the one that is left over is of a zone that has its two shards."""
 

@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
-from objstore.engine import cache, reading
-from objstore.engine.reading import BlobReader, SegmentSource
+from objstore.engine import cache, gathering, reading
+from objstore.engine.gathering import SegmentSource
+from objstore.engine.reading import BlobReader
 from objstore.model import limits
+from objstore.model.errors import QuorumLost
 from objstore.model.manifest import BlobRef
 from objstore.wire.messages import FragRead
 from tests.sim.cluster import SimCluster
@@ -59,6 +61,7 @@ def with_rig(monkeypatch: pytest.MonkeyPatch) -> Callable[[Case], None]:
     monkeypatch.setattr(limits, "CELL_SIZE", CELL)
     monkeypatch.setattr(limits, "SEGMENT_SIZE", SEGMENT)
     monkeypatch.setattr(reading, "BATCH_BYTES", BATCH)
+    monkeypatch.setattr(gathering, "HEDGE_BYTES", BATCH)
     monkeypatch.setattr(reading, "WIDE_SHARD_BYTES", BATCH)
     monkeypatch.setattr(reading, "WIDE_BYTES", 24 * BATCH)
     monkeypatch.setattr(cache, "THREAD_BYTES_MIN", BATCH)
@@ -149,8 +152,46 @@ def test_a_node_that_hangs_holds_up_a_wide_fetch_no_longer_than_a_narrow_one(wit
         rig.sim.pause(late)
         began = loop.time()
         assert await rig.read(0, 5 * BATCH) == [1, 4]
-        assert reading.HEDGE_S <= loop.time() - began < 2 * reading.HEDGE_S
+        assert gathering.HEDGE_S <= loop.time() - began < 2 * gathering.HEDGE_S
         rig.sim.resume(late)
+
+    with_rig(case)
+
+
+def test_many_who_want_it_at_once_fetch_it_no_more_often_than_it_takes_to_keep_it(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        await asyncio.gather(*[rig.read() for _ in range(20)])
+        assert rig.reader.sources["nodes"] <= BATCH + 2 * SIZE and sum(rig.reader.sources.values()) == BATCH + 20 * SIZE
+        assert await rig.read() == []
+
+    with_rig(case)
+
+
+def test_ranges_are_right_whoever_fetches_them_and_whoever_gives_up(with_rig: Callable[[Case], None]) -> None:
+    async def one(rig: Rig) -> None:
+        chance = rig.sim.random
+        offset = chance.choice([chance.randrange(SIZE), chance.randrange(0, SIZE, BATCH)])
+        await asyncio.sleep(chance.uniform(0, 0.02))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(chance.choice([None, 0.005])):
+                await rig.read(offset, chance.randint(1, min(SIZE - offset, 7 * BATCH)))
+
+    async def case(rig: Rig) -> None:
+        rig.delay_s = 0.01
+        rig.reader = BlobReader(rig.sim.engines[0].peers, 1)  # nothing fits: it comes from other reads, or nodes
+        for _ in range(20):
+            await asyncio.gather(*[one(rig) for _ in range(10)])
+        assert rig.reader.sources["cache"] > SIZE and not rig.reader._coming
+
+    with_rig(case)
+
+
+def test_who_waits_for_a_fetch_that_finds_too_few_shards_is_told_so_with_it(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        for machine in rig.sim.machines[:3]:
+            rig.sim.kill(machine)
+        errors = await asyncio.gather(*[rig.read(0, BATCH) for _ in range(3)], return_exceptions=True)
+        assert [type(error) for error in errors] == [QuorumLost] * 3 and len(rig.fetched) == 1
 
     with_rig(case)
 
@@ -175,7 +216,7 @@ def test_a_wide_fetch_has_more_time_before_parity_is_asked_for(
         def slowly(node: Any, request: Any, *rest: Any, **options: Any) -> None:
             is_wide = isinstance(request, FragRead) and request.length > 3 * CELL
             shards.update(request.fragment[-1:] if isinstance(request, FragRead) else b"")
-            loop.call_later(2 * reading.HEDGE_S * is_wide, lambda: send(node, request, *rest, **options))
+            loop.call_later(2 * gathering.HEDGE_S * is_wide, lambda: send(node, request, *rest, **options))
 
         monkeypatch.setattr(peers, "send", slowly)
         assert await rig.read(0, 5 * BATCH) == [1, 4]

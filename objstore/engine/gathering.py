@@ -1,0 +1,295 @@
+"""Bytes of one segment: verified cells from the nodes that hold them, decoded where some are late, lost or wrong.
+
+A byte leaves this module only after the checksum of its cell was verified (INV-10); a cell's checksum is bound to
+its fragment and stripe, so bytes from a wrong place never verify. Data shards are read directly when they all
+answer; the first failure or a late answer asks further shards, and any k of them decode. A node that is behind
+with earlier reads is left out from the start (`backlog`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+
+from objstore.codec.erasure import get_codec
+from objstore.codec.stripes import pad, shape_for
+from objstore.codec.windows import open_window, window_length
+from objstore.engine.admission import Ticket
+from objstore.engine.backlog import Backlog
+from objstore.engine.peers import Peers
+from objstore.engine.tasks import Bell
+from objstore.model import limits
+from objstore.model.errors import Corrupt, DeadlineExceeded, ObjstoreError, QuorumLost
+from objstore.model.ids import NodeId
+from objstore.model.manifest import BlobRef, FragmentId
+from objstore.ports import Buffer
+from objstore.wire.messages import FragLocate, FragLocated, FragRead, Reply
+
+HEDGE_S = 0.15  # a shard later than this gets company from parity; the first has so long for each HEDGE_BYTES
+HEDGE_BYTES = 4 * limits.MIB  # of object data
+HEDGE_USUAL = 3.0  # none is late before so many usual times, as on a full network more would come later still;
+USUAL_MAX_S = 2.0  # but no longer than this
+READ_TIMEOUT_S = 4.0
+LOCATE_TIMEOUT_S = 2.0
+LOOKS_MAX = 7  # times everybody is asked where the shards of a segment are, before it counts as unreadable
+LOOK_AGAIN_S = 0.2  # pause before the second look, twice that before the third: 4.2 s in all
+INLINE_DECODE_BYTES_MAX = 64 * limits.KIB  # below this a thread costs more than the decoding
+
+
+class SegmentSource:
+    """One segment as seen by one read: where its shards are, and which holders have failed."""
+
+    def __init__(
+        self,
+        peers: Peers,
+        backlog: Backlog,
+        report_corrupt: Callable[[NodeId, FragmentId], None],
+        ref: BlobRef,
+        segment: int,
+    ) -> None:
+        topology = peers.topology
+        self.backlog = backlog
+        self._report_corrupt = report_corrupt
+        self._peers = peers
+        self.ref = ref
+        self.segment = segment
+        self.shape = shape_for(ref.segment_length(segment), ref.k, ref.m, ref.cell_size)
+        owners = topology.data_owners(topology.partition_of_blob(ref.id, segment))
+        self._holders: dict[int, list[NodeId]] = {shard: [node] for shard, node in enumerate(owners)}
+        self._failed: set[tuple[int, NodeId]] = set()  # shards a holder did not give
+        self._corrupt: set[tuple[int, NodeId]] = set()  # ... because they did not verify
+
+    async def read(self, offset: int, length: int, ticket: Ticket) -> list[Buffer]:
+        """Bytes [offset, offset+length) of the segment, as buffers in order. The ticket goes if shards lack."""
+        ranges = self.shape.covering(offset, length)
+        first, last = ranges[0].stripe, ranges[-1].stripe
+        wanted = sorted({piece.shard for piece in ranges})
+        cells = await self._data_cells(wanted, first, last, ticket)
+        return [cells[piece.shard][piece.stripe - first][piece.start : piece.start + piece.length] for piece in ranges]
+
+    async def _data_cells(
+        self, wanted: Sequence[int], first: int, last: int, ticket: Ticket
+    ) -> dict[int, list[memoryview]]:
+        got = await self._gather(wanted, first, last, ticket)
+        missing = [shard for shard in wanted if shard not in got]
+        if missing:
+            got.update(await self._rebuilt(got, missing, first, last))
+        return got
+
+    async def _rebuilt(
+        self, got: Mapping[int, list[memoryview]], want: Sequence[int], first: int, last: int
+    ) -> dict[int, list[memoryview]]:
+        ref, shape = self.ref, self.shape
+        codec = get_codec(ref.codec, ref.k, ref.m)
+
+        def work() -> dict[int, list[memoryview]]:
+            out: dict[int, list[memoryview]] = {shard: [] for shard in want}
+            for stripe in range(first, last + 1):
+                length = shape.coding_length(stripe)
+                cells = {shard: pad(column[stripe - first], length) for shard, column in got.items()}
+                for shard, cell in codec.rebuild(cells, want).items():
+                    out[shard].append(memoryview(cell)[: shape.cell_length(shard, stripe)])
+            return out
+
+        if ref.k * ref.cell_size * (last - first + 1) <= INLINE_DECODE_BYTES_MAX:
+            return work()
+        return await asyncio.get_running_loop().run_in_executor(None, work)
+
+    async def _gather(
+        self, wanted: Sequence[int], first: int, last: int, ticket: Ticket
+    ) -> dict[int, list[memoryview]]:
+        """Cells of stripes first..last of the wanted shards, or of any k shards when some cannot be had."""
+        k, loop = self.ref.k, asyncio.get_running_loop()
+        asking = _Asking(self, self._peers, wanted, first, last)
+        got, pending = asking.got, asking.pending
+        looks, deadline = 0, loop.time() + limits.OPERATION_TIMEOUT_S
+        try:
+            for shard in self._quickest(wanted, loop.time()):
+                if any(map(self._peers.is_up, nodes := self.candidates(shard))):
+                    asking.launch(shard, nodes)
+                else:
+                    asking.is_degraded = True
+            if asking.is_degraded:
+                asking.launch_spares(k - len(pending))
+            while not asking.has_enough:
+                late = await asking.wait() if pending else False
+                if asking.has_enough or not (late or asking.is_degraded or not pending):
+                    continue
+                short = asking.launch_spares(k - len(got) - (0 if late else len(pending)))
+                if short > 0 and looks < LOOKS_MAX and loop.time() < deadline:
+                    # shards are not where they should be, or are on the move: ask everybody, then again
+                    if len(got) + sum([any(map(self._peers.is_up, self.candidates(s))) for s in pending]) < k:
+                        ticket.give_back()  # they are not just late: reads of other objects need not wait for this
+                    if looks:
+                        await asyncio.sleep(LOOK_AGAIN_S * looks)
+                    await self._locate_all(everybody=looks > 0)
+                    looks += 1
+                    asking.tried = {*got, *pending}
+                elif not pending:
+                    raise QuorumLost(self._why_unreadable(got))
+        finally:
+            asking.close()
+        return got
+
+    def _quickest(self, wanted: Sequence[int], now: float) -> Sequence[int]:
+        """Those, or where k are needed anyway, parity in place of such as would be later by more than HEDGE_S."""
+        k, owed_s = self.ref.k, self.backlog.seconds
+        if len(wanted) < k or all([owed_s(self._holders[shard][0], now) <= HEDGE_S for shard in wanted]):
+            return wanted
+        waits = [
+            (owed_s(nodes[0], now) + HEDGE_S * (shard >= k), shard)
+            for shard in self._holders
+            if (nodes := list(filter(self._peers.is_up, self.candidates(shard))))
+        ]
+        return [shard for _, shard in sorted(waits)[:k]] if len(waits) >= k else wanted
+
+    def usual_s(self) -> float:
+        return self.backlog.usual_s([nodes[0] for nodes in self._holders.values()], self.ref.k)
+
+    def candidates(self, shard: int) -> list[NodeId]:
+        """Who may have it."""
+        return [node for node in self._holders.get(shard, ()) if (shard, node) not in self._failed]
+
+    def note_failure(self, shard: int, node: NodeId, error: ObjstoreError) -> None:
+        self._failed.add((shard, node))
+        if isinstance(error, Corrupt):
+            self._report_corrupt(node, FragmentId(self.ref.id, self.segment, shard))
+            self._corrupt.add((shard, node))
+
+    async def _locate_all(self, *, everybody: bool) -> None:
+        """Ask every node that has a lease which shards it has, or really every member: what this process knows of
+        leases may be out of date, above all while the coordinator is away."""
+        topology = self._peers.topology
+        request = FragLocate(self.ref.id, self.segment)
+        nodes = [node for node in topology.node_ids if everybody or self._peers.has_lease(node)]
+        answers = await asyncio.gather(*(self._locate(node, request) for node in nodes))
+        for node, shards in zip(nodes, answers, strict=True):
+            for shard in shards:
+                holders = self._holders.setdefault(shard, [])
+                if node not in holders:
+                    holders.append(node)
+                if (shard, node) not in self._corrupt:
+                    self._failed.discard((shard, node))
+
+    async def _locate(self, node: NodeId, request: FragLocate) -> list[int]:
+        try:
+            reply, _ = await self._peers.call(node, request, timeout_s=LOCATE_TIMEOUT_S)
+        except ObjstoreError:
+            return []
+        assert isinstance(reply, FragLocated), reply
+        return reply.shards
+
+    def _why_unreadable(self, got: Mapping[int, object]) -> str:
+        ref = self.ref
+        return (
+            f"segment {self.segment} of blob {ref.id.hex()}: {len(got)} of {ref.k + ref.m} shards are readable now, "
+            f"{ref.k} are needed; bring nodes back (objstore status)"
+        )
+
+
+class _Asking:
+    """Cells of stripes first..last, shard by shard as they come. Answers are verified where they arrive, in no task."""
+
+    def __init__(self, source: SegmentSource, peers: Peers, wanted: Sequence[int], first: int, last: int) -> None:
+        self._source = source
+        self._peers = peers
+        self._wanted = frozenset(wanted)
+        self._stripes = range(first, last + 1)
+        self._hedge_s = HEDGE_S * max(1, len(self._stripes) * source.ref.k * source.ref.cell_size // HEDGE_BYTES)
+        self._bell = Bell()
+        self._now = asyncio.get_running_loop().time
+        self._began = self._now()
+        self._unusual_at = self._began + min(HEDGE_USUAL * source.usual_s(), USUAL_MAX_S)
+        self._went_on = 0.0  # when the wait began, or a shard came since
+        self._has_news = False  # there is something to decide: enough has come, or a shard failed
+        self._owed = 0  # answers, also those that are no longer of use
+        self._took_s: dict[NodeId, float] = {}
+        self.got: dict[int, list[memoryview]] = {}
+        self.pending: set[int] = set()  # answers for other shards are dropped
+        self.tried: set[int] = set()
+        self.is_degraded = False  # a shard was not to be had
+        self.has_enough = False
+
+    def launch(self, shard: int, nodes: list[NodeId]) -> None:
+        """Its candidates, one at least, are asked one after the other."""
+        self.tried.add(shard)
+        self.pending.add(shard)
+        self._ask(shard, self._peers.up_first(nodes) if len(nodes) > 1 else nodes)
+
+    def launch_spares(self, count: int) -> int:
+        """Returns how many it lacks."""
+        source = self._source
+        left = [s for s in range(source.ref.k + source.ref.m) if s not in self.tried and source.candidates(s)]
+        is_up, leaves_out, now = self._peers.is_up, source.backlog.stragglers.leaves_out, self._now()
+        first = {shard: source.candidates(shard)[0] for shard in left}
+        chosen = sorted(left, key=lambda s: (not is_up(first[s]), leaves_out(first[s], now)))[: max(0, count)]
+        for shard in chosen:
+            self.launch(shard, source.candidates(shard))
+        return count - len(chosen)
+
+    async def wait(self) -> bool:
+        """Until something is to be decided. True: no shard has come in time."""
+        self._went_on = self._now()
+        while not self._has_news:
+            pending = len(self.pending)
+            await self._bell.wait(max(self._went_on + self._hedge_s, self._unusual_at) - self._now())
+            if len(self.pending) == pending and not self._has_news:
+                return True
+        self._has_news = False
+        return False
+
+    def close(self) -> None:
+        """A node that is late holds this until its time is over, and must not hold the cells of all others with it."""
+        self.pending.clear()
+        self.got = {}
+
+    def _ask(self, shard: int, nodes: list[NodeId]) -> None:
+        source, stripes = self._source, self._stripes
+        fragment = FragmentId(source.ref.id, source.segment, shard)
+        offset, length = source.shape.cell_offset(stripes.start), window_length(source.shape, shard, stripes)
+        self._owed += 1
+        told = partial(self._told, fragment, nodes[1:], source.backlog.begin(nodes[0], self._now()))
+        self._peers.send(nodes[0], FragRead(fragment.pack(), offset, length), b"", told, timeout_s=READ_TIMEOUT_S)
+
+    def _note_time(self, node: NodeId, number: int, reply: Reply | ObjstoreError) -> None:
+        backlog, now, came = self._source.backlog, self._now(), not isinstance(reply, ObjstoreError)
+        took_s = backlog.end(node, number, now, came=came)
+        if came or isinstance(reply, DeadlineExceeded):
+            self._took_s[node] = took_s
+        self._owed -= 1
+        if not self._owed:
+            backlog.stragglers.compare(self._took_s, self._began, now)
+
+    def _told(
+        self,
+        fragment: FragmentId,
+        others: list[NodeId],
+        number: int,
+        node: NodeId,
+        reply: Reply | ObjstoreError,
+        payload: Buffer,
+    ) -> None:
+        shard, source = fragment.shard, self._source
+        self._note_time(node, number, reply)
+        if shard not in self.pending:
+            return
+        if isinstance(reply, ObjstoreError):
+            source.note_failure(shard, node, reply)
+        else:
+            try:
+                self.got[shard] = open_window(fragment, source.shape, self._stripes, payload)
+            except Corrupt as error:
+                source.note_failure(shard, node, error)
+        if shard not in self.got and others:
+            self._ask(shard, others)
+            return
+        self.pending.remove(shard)
+        self._went_on, hedge_s = self._now(), self._hedge_s
+        if shard in self.got:  # so long it takes one that does not hang
+            self._hedge_s = min(hedge_s, max(HEDGE_S, self._went_on - self._began))
+        self.is_degraded |= shard not in self.got
+        self.has_enough = len(self.got) >= source.ref.k or self.got.keys() >= self._wanted
+        self._has_news |= self.has_enough or self.is_degraded or not self.pending
+        if self._has_news or self._hedge_s < hedge_s:
+            self._bell.ring()
