@@ -25,6 +25,7 @@ def read_ahead(peers: Peers, known: Known, what: Range, starts: Mapping[int, byt
         if isinstance(reply, RegPaged):
             known.add_sequel(sequel, reply.pages[0])
 
+    slow = peers.probes.behind()
     for partition, start in starts.items():
         sequel = known.sequel(
             what.bucket, what.space, partition, start, what.end, what.limit_of(partition), what.rollup
@@ -32,7 +33,7 @@ def read_ahead(peers: Peers, known: Known, what: Range, starts: Mapping[int, byt
         if sequel is None:
             continue
         view = peers.topology.meta_view(partition)
-        if up := [node for node in members(view.sets) if peers.is_up(node)]:
+        if up := [node for node in members(view.sets) if peers.is_up(node) and node not in slow]:
             ask = PageAsk(partition, view.tag, sequel.start, True, True, sequel.limit)
             request = RegPages(what.bucket, what.space, what.end, sequel.limit, [ask], *what.rollup)
             peers.send(up[partition % len(up)], request, b"", partial(told, sequel))

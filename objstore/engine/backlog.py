@@ -2,14 +2,13 @@
 
 Any k shards will do. Who asks those with the shortest backlog goes round a node that is slow, and evens out the queues
 on a network that is full. There all are late, and to ask for more shards for that would take a third of it.
-Who has one read at a time never sees a backlog: so a straggler has one without end.
+Who has one read at a time never sees a backlog: for him `stragglers` tell.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from math import inf
 
 from objstore.engine.stragglers import Stragglers
 from objstore.model.ids import NodeId
@@ -41,8 +40,6 @@ class Backlog:
         return took_s
 
     def seconds(self, node: NodeId, now: float) -> float:
-        if self.stragglers.leaves_out(node, now):
-            return inf
         return now - next(iter(self._asked[node].values()), now)
 
     def usual_s(self, nodes: Iterable[NodeId], k: int) -> float:

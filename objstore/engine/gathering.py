@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from math import inf
 
 from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import pad, shape_for
@@ -134,15 +135,23 @@ class SegmentSource:
 
     def _quickest(self, wanted: Sequence[int], now: float) -> Sequence[int]:
         """Those, or where k are needed anyway, parity in place of such as would be later by more than HEDGE_S."""
-        k, owed_s = self.ref.k, self.backlog.seconds
-        if len(wanted) < k or all([owed_s(self._holders[shard][0], now) <= HEDGE_S for shard in wanted]):
+        k, slow = self.ref.k, self.slow(now)
+
+        def owed_s(node: NodeId) -> float:
+            return inf if node in slow else self.backlog.seconds(node, now)
+
+        if len(wanted) < k or all([owed_s(self._holders[shard][0]) <= HEDGE_S for shard in wanted]):
             return wanted
         waits = [
-            (owed_s(nodes[0], now) + HEDGE_S * (shard >= k), shard)
+            (owed_s(nodes[0]) + HEDGE_S * (shard >= k), shard)
             for shard in self._holders
             if (nodes := list(filter(self._peers.is_up, self.candidates(shard))))
         ]
         return [shard for _, shard in sorted(waits)[:k]] if len(waits) >= k else wanted
+
+    def slow(self, now: float) -> list[NodeId]:
+        """With shards, or with whatever they are asked."""
+        return self.backlog.stragglers.left_out(now) + self._peers.probes.slow()
 
     def usual_s(self) -> float:
         return self.backlog.usual_s([nodes[0] for nodes in self._holders.values()], self.ref.k)
@@ -221,9 +230,9 @@ class _Asking:
         """Returns how many it lacks."""
         source = self._source
         left = [s for s in range(source.ref.k + source.ref.m) if s not in self.tried and source.candidates(s)]
-        is_up, leaves_out, now = self._peers.is_up, source.backlog.stragglers.leaves_out, self._now()
+        is_up, slow = self._peers.is_up, source.slow(self._now())
         first = {shard: source.candidates(shard)[0] for shard in left}
-        chosen = sorted(left, key=lambda s: (not is_up(first[s]), leaves_out(first[s], now)))[: max(0, count)]
+        chosen = sorted(left, key=lambda s: (not is_up(first[s]), first[s] in slow))[: max(0, count)]
         for shard in chosen:
             self.launch(shard, source.candidates(shard))
         return count - len(chosen)

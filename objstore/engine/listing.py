@@ -232,7 +232,8 @@ class _Asking:
         self._peers = peers
         self._request = request
         self._tracker = QuorumTracker(sets)
-        up = tuple(peers.is_up(node) for node in members(sets))
+        slow = peers.probes.behind()
+        up = tuple(peers.is_up(node) and node not in slow for node in members(sets))
         self._first, self._rest = majority_first(sets, up)
         self._pages: dict[NodeId, RegScanned] = {}
         self.stale = False

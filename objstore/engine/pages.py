@@ -157,13 +157,15 @@ class _Asking:
     async def run(self, deadline: float) -> None:
         loop = asyncio.get_running_loop()
         tasks: set[asyncio.Task[None]] = set()
-        asks = first_asks(self._views, self._peers.is_up, self._salt, self._known.keys() - self._short)
+        began, probes = loop.time(), self._peers.probes
+        asks = first_asks(self._views, self._peers.is_up, self._salt, self._known.keys() - self._short, probes.behind())
         try:
             while asks:
                 tasks |= self._ask(asks)
                 done, tasks = await asyncio.wait(tasks, timeout=HEDGE_S)
                 _check(done)
                 asks = self._those_that_differ()
+            probes.note(loop.time() - began)
             if self._open:
                 tasks |= self._ask(self._rest())
             while self._open and tasks and (left_s := deadline - loop.time()) > 0:
@@ -255,13 +257,17 @@ def _is_majority(sets: Sets, nodes: Iterable[NodeId]) -> bool:
 
 
 def first_asks(
-    views: Mapping[int, MetaView], is_up: Callable[[NodeId], bool], salt: int, known: Collection[int] = ()
+    views: Mapping[int, MetaView],
+    is_up: Callable[[NodeId], bool],
+    salt: int,
+    known: Collection[int] = (),
+    slow: Collection[NodeId] = (),
 ) -> Asks:
     """For each node its partitions, and of which it tells the page: of none that is `known`. Of each partition a
-    majority is asked, nodes that are up before others; in one order for all partitions, so that few nodes are asked in
-    all, which `salt` turns, so that it is not always the same ones."""
+    majority is asked, nodes that are up before others and the `slow` last of those; in one order for all partitions, so
+    that few nodes are asked in all, which `salt` turns, so that it is not always the same ones."""
     nodes = sorted({node for view in views.values() for node in members(view.sets)})
-    nodes.sort(key=lambda node: (not is_up(node), xxhash.xxh3_64_intdigest(node.encode(), salt)))
+    nodes.sort(key=lambda node: (not is_up(node), node in slow, xxhash.xxh3_64_intdigest(node.encode(), salt)))
     rank = {node: i for i, node in enumerate(nodes)}
     asks: Asks = {}
     tells = dict.fromkeys(nodes, 0)

@@ -17,6 +17,7 @@ from typing import TypeAlias
 from objstore.cluster.directory import Directory
 from objstore.engine.admission import Admission
 from objstore.engine.calls import ask
+from objstore.engine.probes import Probes
 from objstore.model import limits
 from objstore.model.errors import (
     DeadlineExceeded,
@@ -55,6 +56,7 @@ class Peers:
     def __init__(self, directory: Directory, transport: Transport, clock: Clock) -> None:
         self.directory = directory
         self.admission = Admission()
+        self.probes = Probes(self.send, self.live)
         self._transport = transport
         self._clock = clock
         self._health: dict[NodeId, _Health] = {}
@@ -207,6 +209,7 @@ class Peers:
     def close(self) -> None:
         """Connections are about to end, and what is still under way on them: that says nothing of the nodes."""
         self._closed = True
+        self.probes.close()
 
     def _look_again(self) -> None:
         """A node does not answer where it is looked for. That it registered anew may not have reached us yet: the

@@ -43,6 +43,7 @@ from objstore.register.written import Written
 HEDGE_S = 0.05  # the rest of the replicas is asked when a majority takes longer, and
 HEDGE_USUAL = 3.0  # longer than so many usual rounds, as more questions are no help to a loaded cluster;
 HEDGE_MAX_S = 0.5  # but not longer than this
+SYNCS_S = 0.02  # a write may take so long for its disks alone
 _LEARNING = 0.05  # weight of one round in what is usual
 BACKOFF_S = 0.004  # mean first pause after a lost race, doubled per loss
 BACKOFF_MAX_S = 0.25
@@ -116,7 +117,9 @@ class Registers:
         Raises QuorumLost when no majority answers in time.
         """
         if self._vouching is not None:
-            vouched = await self._vouching.read(key.pack(), self._peers.topology.tag_of(key))
+            slow = self._peers.probes.slow()
+            avoided = self._avoidable(self._target(key).sets, slow) if slow else ()
+            vouched = await self._vouching.read(key.pack(), self._peers.topology.tag_of(key), avoided)
             if vouched is not None:
                 return vouched
             if self.is_absent(key):
@@ -291,7 +294,7 @@ class Registers:
             topology = self._peers.topology
             target = self._target(key)
             first = first_accept is None
-            up = self._peers.are_up(members(target.sets))
+            up = self._preferred(target.sets, self._peers.probes.behind())
             copying = self._vouching is not None
             machine = WriteRound(
                 target, ballot, decision, first=first, preferred=up, marked=copying, asker=self._ballots.proposer
@@ -391,12 +394,25 @@ class Registers:
 
     def _best(self, sets: Sets) -> tuple[NodeId, ...]:
         """Whom this process asks for changes if it can: the fewer they are for all keys, the less it costs."""
-        return majority_first(sets, self._peers.are_up(members(sets)), self._ballots.proposer)[0]
+        return majority_first(sets, self._preferred(sets, self._peers.probes.slow()), self._ballots.proposer)[0]
+
+    def _preferred(self, sets: Sets, slow: Collection[NodeId]) -> tuple[bool, ...]:
+        """Of each acceptor, whether he is up, and not among these, if they can be done without."""
+        up = self._peers.are_up(members(sets))
+        if slow and self._avoidable(sets, slow):
+            return tuple([is_up and node not in slow for is_up, node in zip(up, members(sets), strict=True)])
+        return up
+
+    def _avoidable(self, sets: Sets, slow: Collection[NodeId]) -> Collection[NodeId]:
+        """These, if the others that are up make a majority; else none."""
+        is_up = self._peers.is_up
+        are_enough = all([2 * sum([is_up(node) and node not in slow for node in one]) > len(one) for one in sets])
+        return slow if are_enough else ()
 
     def _quick(self, target: Target) -> tuple[bool, ...]:
-        """Of each of its acceptors, whether he is up and has kept no read waiting."""
+        """Of each of its acceptors, whether he is preferred and has kept no read waiting."""
         nodes, late = members(target.sets), self._batches.late
-        up = self._peers.are_up(nodes)
+        up = self._preferred(target.sets, self._peers.probes.behind())
         return tuple([is_up and node not in late for is_up, node in zip(up, nodes, strict=True)]) if late else up
 
     def _target(self, key: RegisterKey) -> Target:
@@ -431,7 +447,10 @@ class Registers:
         return min(max(HEDGE_S, HEDGE_USUAL * self._usual_s[kind]), HEDGE_MAX_S)
 
     def _took(self, kind: type, began: float) -> None:
-        self._usual_s[kind] += _LEARNING * (self._clock.monotonic() - began - self._usual_s[kind])
+        took_s = self._clock.monotonic() - began
+        self._usual_s[kind] += _LEARNING * (took_s - self._usual_s[kind])
+        if kind is not ShortWrite:  # which asks all
+            self._peers.probes.note(took_s - SYNCS_S * (kind is WriteRound))
 
     def _note_end(self) -> None:
         self.ended_at = self._clock.monotonic()

@@ -29,9 +29,10 @@ class _Record:
 
 
 class Stragglers:
-    """Times are monotonic seconds. `delay_s`: a shorter one is not worth the way round."""
+    """Times are monotonic seconds. `delay_s`: a shorter one is not worth the way round. `pause_s`: the shortest."""
 
-    def __init__(self, delay_s: float) -> None:
+    def __init__(self, delay_s: float, pause_s: float = 0.0) -> None:
+        self._pause_s = pause_s
         self._delay_s = delay_s
         self._records: dict[NodeId, _Record] = {}
 
@@ -49,16 +50,13 @@ class Stragglers:
                 if not record.strikes:
                     del self._records[node]
 
-    @staticmethod
-    def _strike(record: _Record, delay_s: float, began: float, now: float) -> None:
+    def _strike(self, record: _Record, delay_s: float, began: float, now: float) -> None:
         if began >= record.struck_at:
             record.strikes = min(record.strikes + 1, STRIKES)
             record.struck_at = record.counted_at = now
         if record.strikes == STRIKES:
-            record.left_out_until = max(record.left_out_until, now + min(PAUSE_TIMES * delay_s, PAUSE_MAX_S))
-
-    def leaves_out(self, node: NodeId, now: float) -> bool:
-        return node in self._records and now < self._records[node].left_out_until
+            pause_s = min(max(PAUSE_TIMES * delay_s, self._pause_s), PAUSE_MAX_S)
+            record.left_out_until = max(record.left_out_until, now + pause_s)
 
     def left_out(self, now: float) -> list[NodeId]:
-        return [node for node in self._records if self.leaves_out(node, now)]
+        return [node for node, record in self._records.items() if now < record.left_out_until]

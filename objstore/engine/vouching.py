@@ -15,7 +15,7 @@ Boards also vouch that a register is absent, without any read before (INV-34).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
 from objstore.engine.peers import Peers
@@ -37,9 +37,10 @@ TRUSTED_S = 1.0  # after its last answer, a board counts: a node that hangs may 
 class _Round:
     """`nodes`: who is asked, and then who has not answered. `passed`: who is not, as he is late for an earlier one."""
 
-    __slots__ = ("is_over", "nodes", "passed", "reads")
+    __slots__ = ("began", "is_over", "nodes", "passed", "reads")
 
     def __init__(self) -> None:
+        self.began = 0.0  # by the clock of the loop
         self.is_over = False
         self.nodes: dict[NodeId, int] = {}
         self.passed: frozenset[NodeId] = frozenset()
@@ -83,21 +84,24 @@ class Vouching:
     def _listen(self, marks: Mapping[NodeId, int]) -> None:
         """Who writes much and reads nothing has to ask all the same; but not those on whom no copy rests."""
         if self._copies.lags(marks, BEHIND_MAX):
-            self._join({node: mark for node, mark in marks.items() if self._copies.mark_of(node)})
+            self._join_unawaited({node: mark for node, mark in marks.items() if self._copies.mark_of(node)})
 
     def peek(self, key: bytes, tag: int) -> Value | None:
         """The value as chosen at some moment of this call, if boards alone can tell."""
         copy = self._find(key, tag)
         return None if copy is None or self._to_ask(key, copy) else copy.value
 
-    async def read(self, key: bytes, tag: int) -> Value | None:
-        """The value as chosen at some moment between call and return; None: it has to be read."""
+    async def read(self, key: bytes, tag: int, avoided: Collection[NodeId] = ()) -> Value | None:
+        """The value as chosen at some moment between call and return; None: it has to be read, also where one of the
+        `avoided` would have to be asked."""
         copy = self._find(key, tag)
         if copy is None:
             return None
         nodes = self._to_ask(key, copy)
         if not nodes:
             return copy.value
+        if avoided and not nodes.keys().isdisjoint(avoided):
+            return None
         ended: asyncio.Future[frozenset[NodeId]] = asyncio.get_running_loop().create_future()
         self._join(nodes).reads.append(ended)
         if not (await ended).isdisjoint(copy.nodes):
@@ -157,8 +161,13 @@ class Vouching:
         self._unasked.update(nodes)
 
     def _ask_anyway(self) -> None:
-        self._join(self._unasked)
+        self._join_unawaited(self._unasked)
         self._unasked.clear()
+
+    def _join_unawaited(self, nodes: Mapping[NodeId, int]) -> None:
+        """No read needs these, but all would wait for a straggler among them."""
+        slow = self._peers.probes.slow()
+        self._join({node: mark for node, mark in nodes.items() if node not in slow})
 
     def _join(self, nodes: Mapping[NodeId, int]) -> _Round:
         """The next round, which asks these too."""
@@ -176,7 +185,7 @@ class Vouching:
         assert begun is not None
         if self._boards is not None:
             self._boards.look_for(begun.nodes)
-        begun.passed = frozenset(self._late)
+        begun.began, begun.passed = asyncio.get_running_loop().time(), frozenset(self._late)
         for node in begun.passed:
             begun.nodes.pop(node, None)
         timer = asyncio.get_running_loop().call_later(self._patience_s() if begun.nodes else 0, self._end, begun)
@@ -208,6 +217,8 @@ class Vouching:
         """Who is late is not waited for: what was copied from him is read from others meanwhile."""
         begun.is_over = True
         self._late.update(begun.nodes)
+        if begun.reads:
+            self._peers.probes.note(asyncio.get_running_loop().time() - begun.began)
         silent = begun.passed.union(begun.nodes)
         for ended in begun.reads:
             if not ended.done():

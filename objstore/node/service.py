@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import ceil
 from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
@@ -437,7 +438,8 @@ class NodeService:
         await self._commits.close()
 
     def _ping(self, request: msg.Ping, payload: Buffer) -> tuple[Reply, Buffer]:
-        return Pong(self.name, "node", self.id, self._clock.wall_ms(), self.coordinator_away_ms()), b""
+        sync_us = ceil(1e6 * self._commits.times.present_s(asyncio.get_running_loop().time()))
+        return Pong(self.name, "node", self.id, self._clock.wall_ms(), self.coordinator_away_ms(), sync_us=sync_us), b""
 
     def _node_stats(self, request: msg.NodeStats, payload: Buffer) -> tuple[Reply, Buffer]:
         return self.stats(changes=request.changes), b""

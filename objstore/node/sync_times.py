@@ -1,14 +1,17 @@
-"""How long this node's group commits take: all of them as a histogram, and the usual time of late."""
+"""How long this node's group commits take: all of them as a histogram, the usual time of late, and the present one."""
 
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 from statistics import median
 
 from objstore.model.histogram import Histogram
 
 RECENT_S = 60.0
 RECENT_COUNT = 100
+PRESENT_S = 5.0
+PRESENT_COUNT = 3
 SAMPLE_MIN = 5  # fewer say nothing
 
 
@@ -20,6 +23,12 @@ class SyncTimes:
     def note(self, now: float, seconds: float) -> None:
         self.histogram.observe(seconds)
         self._recent.append((now, seconds))
+
+    def present_s(self, now: float) -> float:
+        """The quickest of the last few, so that a large one or a hiccup does not count; 0 when they are long ago."""
+        if not self._recent or now - self._recent[-1][0] > PRESENT_S:
+            return 0.0
+        return min([seconds for _, seconds in islice(reversed(self._recent), PRESENT_COUNT)])
 
     def usual_s(self, now: float) -> float:
         """The median of the last minute; 0 when there was too little to tell."""

@@ -196,6 +196,7 @@ class Pong(Message, frozen=True):
     wall_ms: Count = 0  # its clock, to find clocks that are wrong; 0: it does not say
     away_ms: Count = 0  # for how long the coordinator has not answered it; 0: it answers, or this one does not say
     starting: bool = False  # a coordinator that forgot its leases a moment ago: their holders may not be back yet
+    sync_us: Count = 0  # of a node: how long its last commits took; 0: there were none, or it does not say
 
 
 class Named(Message, frozen=True):

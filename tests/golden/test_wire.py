@@ -159,7 +159,7 @@ REPLIES: list[Reply] = [
     Ok(),
     InRoom(300, 70000),
     ErrorReply("QuorumLost", "too few answers"),
-    Pong("n1", "node", "0123456789abcdef", 1_700_000_000_000, 12_000, True),
+    Pong("n1", "node", "0123456789abcdef", 1_700_000_000_000, 12_000, True, 350),
     RegState(BALLOT, b"listing", b"state", BALLOT, True, 70000),
     RegStates([RegState(BALLOT, b"listing", b"state", mark=70000), None], [4, 0]),
     RegTaken([True, False], 70000),

@@ -11,6 +11,7 @@ from typing import cast
 import pytest
 
 from objstore.engine.peers import Peers
+from objstore.engine.probes import Probes
 from objstore.engine.vouching import BEHIND_MAX, TRUSTED_S, Vouching
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
@@ -32,6 +33,7 @@ class Acceptors:
         self.changed = {node: Changed(number) for number, node in enumerate((A, B, C, D), start=1)}
         self.asked: list[NodeId] = []
         self.slow: set[NodeId] = set()
+        self.probes = Probes(self.send, tuple)  # of nobody
         self.answers: list[Callable[[], None]] = []
 
     def send(self, node: NodeId, request: RegChanges, payload: bytes, told: Callable[..., None]) -> None:

@@ -158,7 +158,9 @@ def test_a_node_that_hangs_holds_up_a_wide_fetch_no_longer_than_a_narrow_one(wit
     with_rig(case)
 
 
-def test_many_who_want_it_at_once_fetch_it_no_more_often_than_it_takes_to_keep_it(with_rig: Callable[[Case], None]) -> None:
+def test_many_who_want_it_at_once_fetch_it_no_more_often_than_it_takes_to_keep_it(
+    with_rig: Callable[[Case], None],
+) -> None:
     async def case(rig: Rig) -> None:
         await asyncio.gather(*[rig.read() for _ in range(20)])
         assert rig.reader.sources["nodes"] <= BATCH + 2 * SIZE and sum(rig.reader.sources.values()) == BATCH + 20 * SIZE

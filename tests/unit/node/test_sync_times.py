@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from objstore.node.sync_times import RECENT_S, SAMPLE_MIN, SyncTimes
+from objstore.node.sync_times import PRESENT_S, RECENT_S, SAMPLE_MIN, SyncTimes
 
 
 def test_it_is_the_median_of_the_last_minute() -> None:
@@ -15,3 +15,10 @@ def test_it_is_the_median_of_the_last_minute() -> None:
     assert times.usual_s(30.0) == 1.0, "one slow sync is no slow disk"
     assert times.usual_s(29 + RECENT_S) == 0.0, "long ago"
     assert sum(times.histogram.counts) == SAMPLE_MIN + 9
+
+
+def test_the_present_one_is_the_quickest_of_the_last_three() -> None:
+    times = SyncTimes()
+    for number, seconds in enumerate((0.001, 0.3, 0.2, 9.0)):
+        times.note(number, seconds)
+    assert times.present_s(4) == 0.2 and times.present_s(4 + PRESENT_S) == SyncTimes().present_s(4) == 0.0

@@ -13,6 +13,7 @@ import msgspec
 from objstore.cluster.port import Entry
 from objstore.engine.admission import Admission
 from objstore.engine.peers import ToldBy
+from objstore.engine.probes import Probes
 from objstore.engine.registers import Registers
 from objstore.model.clock import ZERO, Ballot
 from objstore.model.cluster import ClusterMap, ErasureCode, Layout, Node, View, decode_map, encode_map
@@ -281,6 +282,7 @@ class Proposers:
         self.call = acceptors.call
         self.is_up = acceptors.is_up
         self.admission = Admission()
+        self.probes = Probes(self.send, tuple)
 
     def are_up(self, nodes: tuple[NodeId, ...]) -> tuple[bool, ...]:
         return tuple(self.is_up(node) for node in nodes)
