@@ -16,6 +16,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -234,6 +235,25 @@ class NetCluster:
         with ThreadPoolExecutor(1) as pool:
             line = pool.submit(stdout.readline).result(START_TIMEOUT_S)
         assert line and json.loads(line)["ready"], f"{name} did not start:\n{self.log(name)}"
+
+    @contextlib.contextmanager
+    def stalling(self, name: str, stopped_s: float, running_s: float) -> Iterator[None]:
+        """Its process is stopped and goes on, in turn."""
+        process, is_over = self._processes[name], threading.Event()
+
+        def stall() -> None:
+            while not is_over.wait(running_s):
+                process.send_signal(signal.SIGSTOP)
+                is_over.wait(stopped_s)
+                process.send_signal(signal.SIGCONT)
+
+        with ThreadPoolExecutor(1) as pool:
+            stalls = pool.submit(stall)
+            try:
+                yield
+            finally:
+                is_over.set()
+        stalls.result()
 
     def log(self, name: str) -> str:
         return (self._folder / f"{name}.log").read_text()[-3000:]
