@@ -249,6 +249,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
     from objstore.cli.notifying import deliver_from
     from objstore.cli.workers import Workers, cache_of_each, workers_of_this_machine
     from objstore.cluster.usage import UsageReader
+    from objstore.codec.erasure import available
     from objstore.engine.engine import Engine
     from objstore.engine.identities import Identities
     from objstore.engine.peers import Peers
@@ -260,6 +261,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
             "gateway.keys is empty, so nobody could sign in: write a pair under [[gateway.keys]] in the configuration "
             "file, or set OBJSTORE_GATEWAY__KEYS=ACCESS:SECRET"
         )
+    available()  # loads libraries, for which no descriptor may be left at the first write
     async with AsyncExitStack() as stack:
         link = await join(stack, context)
         directory = await follow_map(stack, context, link)
