@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from math import inf
 
 from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import pad, shape_for
@@ -58,6 +57,7 @@ class SegmentSource:
         self.shape = shape_for(ref.segment_length(segment), ref.k, ref.m, ref.cell_size)
         owners = topology.data_owners(topology.partition_of_blob(ref.id, segment))
         self._holders: dict[int, list[NodeId]] = {shard: [node] for shard, node in enumerate(owners)}
+        self.in_trouble: asyncio.Future[None] = asyncio.get_running_loop().create_future()  # it has to look for shards
         self._failed: set[tuple[int, NodeId]] = set()  # shards a holder did not give
         self._corrupt: set[tuple[int, NodeId]] = set()  # ... because they did not verify
 
@@ -120,6 +120,8 @@ class SegmentSource:
                 short = asking.launch_spares(k - len(got) - (0 if late else len(pending)))
                 if short > 0 and looks < LOOKS_MAX and loop.time() < deadline:
                     # shards are not where they should be, or are on the move: ask everybody, then again
+                    if not self.in_trouble.done():
+                        self.in_trouble.set_result(None)
                     if len(got) + sum([any(map(self._peers.is_up, self.candidates(s))) for s in pending]) < k:
                         ticket.give_back()  # they are not just late: reads of other objects need not wait for this
                     if looks:
@@ -138,7 +140,7 @@ class SegmentSource:
         k, slow = self.ref.k, self.slow(now)
 
         def owed_s(node: NodeId) -> float:
-            return inf if node in slow else self.backlog.seconds(node, now)
+            return self.backlog.seconds(node, now) + 2 * HEDGE_S * (node in slow)
 
         if len(wanted) < k or all([owed_s(self._holders[shard][0]) <= HEDGE_S for shard in wanted]):
             return wanted

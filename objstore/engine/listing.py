@@ -24,7 +24,7 @@ from objstore.model import limits
 from objstore.model.errors import ObjstoreError, QuorumLost
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space, Value
-from objstore.register.quorum import QuorumTracker, majority_first, members
+from objstore.register.quorum import QuorumTracker, majority_first, members, sparing
 from objstore.register.scan import FLAT, Rollup, after, merge
 from objstore.wire.messages import RegScan, RegScanned, RegStale
 
@@ -232,8 +232,7 @@ class _Asking:
         self._peers = peers
         self._request = request
         self._tracker = QuorumTracker(sets)
-        slow = peers.probes.behind()
-        up = tuple(peers.is_up(node) and node not in slow for node in members(sets))
+        up = sparing(sets, tuple(peers.is_up(node) for node in members(sets)), peers.probes.behind())
         self._first, self._rest = majority_first(sets, up)
         self._pages: dict[NodeId, RegScanned] = {}
         self.stale = False

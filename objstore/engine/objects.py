@@ -36,9 +36,10 @@ from objstore.engine.keystate import (
 from objstore.engine.moving import ObjectKeys
 from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
+from objstore.engine.scattering import BlobLabel
 from objstore.engine.sealing import SealedBody, Sealing, unsealed, unsealed_inline
 from objstore.engine.types import ALWAYS, Deleted, ObjectInfo, WriteCondition
-from objstore.engine.writing import BlobLabel, BlobWriter
+from objstore.engine.writing import BlobWriter
 from objstore.model import bucketconfig, limits, notification
 from objstore.model.bucketconfig import migration_of
 from objstore.model.context import current_origin

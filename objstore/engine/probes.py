@@ -38,12 +38,13 @@ class Probes:
         self._is_closed = False
 
     def slow(self) -> list[NodeId]:
-        return self._answering.left_out(asyncio.get_running_loop().time())
+        return self._answering.left_out(asyncio.get_running_loop().time()) if self._answering.suspects else []
 
     def behind(self) -> list[NodeId]:
         """Better not asked for a promise, nor of what was written just now."""
-        now = asyncio.get_running_loop().time()
-        return self._answering.left_out(now) + self._syncing.left_out(now)
+        if not self._syncing.suspects:
+            return self.slow()
+        return self.slow() + self._syncing.left_out(asyncio.get_running_loop().time())
 
     def note(self, waited_s: float) -> None:
         """For a majority that had little to do. The pings follow after an uneven time: a node that runs in bursts, as

@@ -4,21 +4,21 @@ A read holds two fetches: the one that it hands out, and the next. A message cos
 several, so all fetches but the first take several, as far as memory and the speed of the nodes allow.
 
 Many who want a new object at once would all miss the cache before the first has filled it. So where there is a cache,
-who wants a batch that is on its way waits for that.
+who wants a whole batch that is on its way waits for that.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from objstore.engine.backlog import Backlog
 from objstore.engine.cache import KEEP_S, REST_S, Batch, BlobCache, cut
 from objstore.engine.gathering import SegmentSource
 from objstore.engine.peers import Peers
 from objstore.model import limits
-from objstore.model.errors import ObjstoreError, QuorumLost
+from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.model.manifest import BlobRef, FragmentId, segment_ranges
 from objstore.ports import Buffer
@@ -40,7 +40,9 @@ class _Coming(NamedTuple):
     """A fetch from nodes that is under way."""
 
     buffers: asyncio.Task[Sequence[Buffer]]
+    in_trouble: asyncio.Future[None]  # as of its source
     start: int  # in its segment
+    length: int
 
 
 class BlobReader:
@@ -97,20 +99,23 @@ class BlobReader:
             while start < stop:
                 number, skipped = divmod(start, batch_bytes)
                 end = narrow_end = min(stop, start - skipped + batch_bytes)
-                batch = blob.id, piece.segment, number
+                batch, wide_bytes = (blob.id, piece.segment, number), 0
                 if (held := self._cache.find(batch, loop.time())) is not None:
                     buffers: asyncio.Future[Sequence[Buffer]] = loop.create_future()
                     buffers.set_result(list(cut(held, skipped, end - start)))
                     self.sources["cache"] += end - start
                 else:
                     source = source or SegmentSource(self._peers, self._backlog, self._report, blob, piece.segment)
-                    if batch in self._coming:
-                        buffers = loop.create_task(self._join(self._coming[batch], source, start, end))
+                    coming = self._coming.get(batch)
+                    if coming and _is_whole(source, start, end):  # less would wait in a line for more than it needs
+                        self._cache.note(batch, end - start, loop.time())
+                        buffers = loop.create_task(self._join(coming, source, start, end))
+                        wide_bytes = max(0, coming.length - batch_bytes)  # it may be the last to hold them
                     else:
                         end = end if is_first else self._widened(source, end, stop)  # the first byte waits for no more
-                        buffers = self._begin(source, start, end)
+                        buffers, wide_bytes = self._begin(source, start, end), end - narrow_end
                 start, is_first = end, False
-                yield _Fetch(buffers, end - narrow_end)
+                yield _Fetch(buffers, wide_bytes)
 
     def _widened(self, source: SegmentSource, end: int, stop: int) -> int:
         """Where a fetch ends whose first batch ends at `end`: before one that is kept or coming, `stop` at most."""
@@ -132,24 +137,19 @@ class BlobReader:
         """A `_fetch` that others may join."""
         task = asyncio.create_task(self._fetch(source, start, end))
         if self._shares and (whole := [batch for _, _, batch in _parts(source, start, end) if batch]):
-            self._coming.update(dict.fromkeys(whole, _Coming(task, start)))
+            self._coming.update(dict.fromkeys(whole, _Coming(task, source.in_trouble, start, end - start)))
             task.add_done_callback(lambda _: [self._coming.pop(batch) for batch in whole])
         return task
 
     async def _join(self, coming: _Coming, source: SegmentSource, start: int, end: int) -> Sequence[Buffer]:
-        """As `_fetch`, within one batch, out of that of another read unless this is given up."""
-        [(_, _, batch)] = _parts(source, start, end)
-        if batch:
-            self._cache.note(batch, end - start, asyncio.get_running_loop().time())
-        await asyncio.wait([coming.buffers])
-        if not coming.buffers.cancelled():
-            error = coming.buffers.exception()
-            if error is None:
-                self.sources["cache"] += end - start
-                return list(cut(coming.buffers.result(), start - coming.start, end - start))
-            if isinstance(error, QuorumLost):  # to find that out again would make it late
-                raise QuorumLost(str(error))
-        return await self._fetch(source, start, end)
+        """As `_fetch` of one batch, out of that of another read. Where that is given up or lacks shards each goes on
+        alone, so that nobody has less time to find them, or hears later that there are none."""
+        ends: list[asyncio.Future[Any]] = [coming.buffers, coming.in_trouble]
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if not coming.buffers.done() or coming.buffers.cancelled() or coming.buffers.exception():
+            return await self._fetch(source, start, end)
+        self.sources["cache"] += end - start
+        return list(cut(coming.buffers.result(), start - coming.start, end - start))
 
     async def _fetch(self, source: SegmentSource, start: int, end: int) -> Sequence[Buffer]:
         """Bytes [start, end) of a segment, from nodes; the whole batches among them are offered to the cache."""
@@ -200,8 +200,13 @@ def _parts(source: SegmentSource, start: int, end: int) -> Iterator[tuple[int, i
     batch_bytes = _batch_bytes(source.ref)
     for begin in range(start - start % batch_bytes, end, batch_bytes):
         at, stop = max(start, begin), min(end, begin + batch_bytes)
-        is_whole = stop - at == min(batch_bytes, source.shape.length - begin)
-        yield at, stop, (source.ref.id, source.segment, begin // batch_bytes) if is_whole else None
+        yield at, stop, (source.ref.id, source.segment, begin // batch_bytes) if _is_whole(source, at, stop) else None
+
+
+def _is_whole(source: SegmentSource, start: int, end: int) -> bool:
+    """Of bytes within one batch."""
+    batch_bytes = _batch_bytes(source.ref)
+    return start % batch_bytes == 0 and end == min(start + batch_bytes, source.shape.length)
 
 
 def _batch_bytes(blob: BlobRef) -> int:

@@ -36,7 +36,7 @@ from objstore.ports import Boards, Clock, Random
 from objstore.register.board import folder_around, name_of, name_of_folder
 from objstore.register.change import Change, Decision, apply
 from objstore.register.proposer import Done, Promised, ReadRound, Retry, ShortWrite, Target, WriteRound
-from objstore.register.quorum import Sets, majority_first, members
+from objstore.register.quorum import Sets, majority_first, members, sparing
 from objstore.register.scan import FLAT, Rollup
 from objstore.register.written import Written
 
@@ -118,7 +118,7 @@ class Registers:
         """
         if self._vouching is not None:
             slow = self._peers.probes.slow()
-            avoided = self._avoidable(self._target(key).sets, slow) if slow else ()
+            avoided = self._spared(key, slow) if slow else ()
             vouched = await self._vouching.read(key.pack(), self._peers.topology.tag_of(key), avoided)
             if vouched is not None:
                 return vouched
@@ -397,17 +397,12 @@ class Registers:
         return majority_first(sets, self._preferred(sets, self._peers.probes.slow()), self._ballots.proposer)[0]
 
     def _preferred(self, sets: Sets, slow: Collection[NodeId]) -> tuple[bool, ...]:
-        """Of each acceptor, whether he is up, and not among these, if they can be done without."""
-        up = self._peers.are_up(members(sets))
-        if slow and self._avoidable(sets, slow):
-            return tuple([is_up and node not in slow for is_up, node in zip(up, members(sets), strict=True)])
-        return up
+        return sparing(sets, self._peers.are_up(members(sets)), slow)
 
-    def _avoidable(self, sets: Sets, slow: Collection[NodeId]) -> Collection[NodeId]:
-        """These, if the others that are up make a majority; else none."""
-        is_up = self._peers.is_up
-        are_enough = all([2 * sum([is_up(node) and node not in slow for node in one]) > len(one) for one in sets])
-        return slow if are_enough else ()
+    def _spared(self, key: RegisterKey, slow: Collection[NodeId]) -> list[NodeId]:
+        """Those of its acceptors that a read would not ask."""
+        sets = self._target(key).sets
+        return [node for node, is_asked in zip(members(sets), self._preferred(sets, slow), strict=True) if not is_asked]
 
     def _quick(self, target: Target) -> tuple[bool, ...]:
         """Of each of its acceptors, whether he is preferred and has kept no read waiting."""

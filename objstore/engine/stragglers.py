@@ -35,6 +35,7 @@ class Stragglers:
         self._pause_s = pause_s
         self._delay_s = delay_s
         self._records: dict[NodeId, _Record] = {}
+        self.suspects = self._records.keys()  # who has a strike; mostly nobody
 
     def compare(self, took_s: Mapping[NodeId, float], began: float, now: float) -> None:
         """For their equal parts of one piece of work. Of those that failed only who was waited for in vain."""

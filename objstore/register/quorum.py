@@ -97,6 +97,15 @@ def majority_first(
     return tuple(node for node in ranked if node in first), tuple(node for node in ranked if node not in first)
 
 
+def sparing(sets: Sets, up: tuple[bool, ...], slow: Collection[NodeId]) -> tuple[bool, ...]:
+    """Whom to prefer: who is `up`, but for the `slow` if there is a majority of every set without them."""
+    if not slow:
+        return up
+    quick = {node: is_up and node not in slow for node, is_up in zip(members(sets), up, strict=True)}
+    are_enough = all([2 * sum([quick[node] for node in one]) > len(one) for one in sets])
+    return tuple(quick.values()) if are_enough else up
+
+
 def majority_of(sets: Sets, ranked: Sequence[NodeId]) -> list[NodeId]:
     """A majority of every set, of those that come first in `ranked`, which has all of them."""
     first: list[NodeId] = []

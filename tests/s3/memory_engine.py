@@ -20,8 +20,9 @@ from objstore.engine.exact import ExactReader
 from objstore.engine.quotas import UsageSource
 from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
+from objstore.engine.scattering import BlobLabel
 from objstore.engine.types import Reach
-from objstore.engine.writing import BlobLabel, BlobWriter
+from objstore.engine.writing import BlobWriter
 from objstore.model import limits
 from objstore.model.clock import Ballot, BallotClock
 from objstore.model.ids import BlobId, BucketId

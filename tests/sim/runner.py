@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from objstore.engine import reserving, writing
+from objstore.engine import reserving, scattering
 from objstore.model import limits
 from tests.sim import buckets, checks, uploads
 from tests.sim.boards import SimBoards
@@ -133,14 +133,14 @@ def small_sizes() -> Iterator[None]:
     """Everything a good deal smaller, so that small bodies have many segments, stripes, streams and parts, and that
     partitions are reserved for a few keys."""
     before = limits.INLINE_SIZE_MAX, limits.CELL_SIZE, limits.SEGMENT_SIZE, limits.PART_SIZE_MIN
-    kept, one_shot, creations = limits.INLINE_KEPT_MAX, writing.ONE_SHOT_BYTES_MAX, reserving.CREATIONS
+    kept, one_shot, creations = limits.INLINE_KEPT_MAX, scattering.ONE_SHOT_BYTES_MAX, reserving.CREATIONS
     limits.INLINE_SIZE_MAX, limits.CELL_SIZE = 4 * limits.KIB, 8 * limits.KIB
     limits.INLINE_KEPT_MAX = 6 * limits.KIB
     limits.SEGMENT_SIZE, limits.PART_SIZE_MIN = 64 * limits.KIB, 50_000
-    writing.ONE_SHOT_BYTES_MAX = 14 * limits.KIB
+    scattering.ONE_SHOT_BYTES_MAX = 14 * limits.KIB
     reserving.CREATIONS = 1
     try:
         yield
     finally:
         limits.INLINE_SIZE_MAX, limits.CELL_SIZE, limits.SEGMENT_SIZE, limits.PART_SIZE_MIN = before
-        limits.INLINE_KEPT_MAX, writing.ONE_SHOT_BYTES_MAX, reserving.CREATIONS = kept, one_shot, creations
+        limits.INLINE_KEPT_MAX, scattering.ONE_SHOT_BYTES_MAX, reserving.CREATIONS = kept, one_shot, creations

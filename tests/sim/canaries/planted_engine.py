@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.sim.canaries.canary import Canary, Edit
 
-WRITING = "objstore.engine.writing"
+SCATTERING = "objstore.engine.scattering"
 GATHERING = "objstore.engine.gathering"
 OBJECTS = "objstore.engine.objects"
 BUCKETS = "objstore.engine.buckets"
@@ -20,7 +20,7 @@ SCAN = "objstore.register.scan"
 CANARIES = (
     Canary(
         "acknowledged at k",
-        WRITING,
+        SCATTERING,
         (
             Edit(
                 "return len(self._sinks) - len(absent) < self._ref.k + 1",

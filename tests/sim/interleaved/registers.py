@@ -10,7 +10,7 @@ from random import Random
 
 from objstore.engine.admission import Admission
 from objstore.engine.exact import ExactReader
-from objstore.engine.writing import BlobLabel
+from objstore.engine.scattering import BlobLabel
 from objstore.model.errors import QuorumLost
 from objstore.model.ids import BlobId, BucketId
 from objstore.model.manifest import BlobRef

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from objstore.engine import admission, listing, many, writing
+from objstore.engine import admission, listing, many, scattering, writing
 from objstore.engine.admission import AIM_S, LINES, Admission
 from objstore.engine.exact import ExactReader
 from objstore.engine.pages import agreed_pages
@@ -33,8 +33,8 @@ SMALL, LARGE = 40_000, 5 * WINDOW + 1  # one message for each shard; a stream of
 def short_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     """Four at a time in each."""
     monkeypatch.setattr(limits, "CELL_SIZE", WINDOW // 4)
-    monkeypatch.setattr(writing, "ONE_SHOT_BYTES_MAX", WINDOW // 4)
-    monkeypatch.setattr(writing, "WINDOW_BYTES", WINDOW)
+    monkeypatch.setattr(scattering, "ONE_SHOT_BYTES_MAX", WINDOW // 4)
+    monkeypatch.setattr(scattering, "WINDOW_BYTES", WINDOW)
     monkeypatch.setattr(writing, "WIDE_BYTES", 0)
     monkeypatch.setattr(admission, "SMALL_BYTES_MAX", WINDOW)
     for name in ("WEIGHT_MIN", "WEIGHT_MAX"):
@@ -198,7 +198,7 @@ def test_requests_that_lack_nodes_do_not_hold_up_the_line(short_lines: None) -> 
         blobs = (await engine.put_object("b", "k", body(bytes(SMALL)), SMALL, {})).blobs
         for machine in sim.machines[3:]:
             sim.kill(machine)
-        label = writing.BlobLabel(engine._writer.cluster_id, bytes(16), "b", b"k", 0, {})
+        label = scattering.BlobLabel(engine._writer.cluster_id, bytes(16), "b", b"k", 0, {})
 
         async def read() -> None:
             await anext(engine._reader.read(blobs, 0, SMALL))

@@ -10,6 +10,7 @@ import pytest
 
 from objstore.engine.probes import PAUSE_S, PINGS_PER_S, Probes
 from objstore.model.ids import NodeId
+from objstore.register.quorum import sparing
 from objstore.wire.messages import Pong
 from tests.sim.cluster import SimCluster, SimNode
 from tests.sim.loop import run
@@ -85,6 +86,13 @@ def test_it_is_asked_before_one_that_is_dead(monkeypatch: pytest.MonkeyPatch) ->
             assert engine.peers.probes.slow()
 
     run(main, 2)
+
+
+def test_it_is_spared_only_where_every_set_has_a_majority_without_it() -> None:
+    a, b, c, d = map(NodeId, "abcd")
+    assert sparing(((a, b, c),), (True, True, True), [a]) == (False, True, True)
+    assert sparing(((a, b, c),), (True, False, True), [a]) == (True, False, True)
+    assert sparing(((a, b, c), (a, b, d)), (True, True, True, False), [a]) == (True, True, True, False)
 
 
 class Nodes:

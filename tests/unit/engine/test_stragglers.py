@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 import pytest
 
 from objstore.engine.stragglers import PAUSE_MAX_S, STRIKES, Stragglers
+from objstore.model.errors import Overloaded
 from objstore.model.ids import NodeId
 from objstore.node.service import _Handler
 from objstore.ports import Buffer, Payload
-from objstore.wire.messages import FragCommit, FragPut, FragRead, Reply
+from objstore.wire.messages import FragCommit, FragPut, FragRead, Ping, Reply
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.engine.test_writing import shards_of
@@ -75,9 +77,9 @@ class Rig:
         self.slow = service.id
         for kind in (FragPut, FragCommit, FragRead):
             service._quick.pop(kind, None)
-            service._handlers[kind] = self._slowly(service._handlers[kind])
+            service._handlers[kind] = self.slowly(service._handlers[kind])
 
-    def _slowly(self, handler: _Handler) -> _Handler:
+    def slowly(self, handler: _Handler) -> _Handler:
         async def handle(request: Any, payload: Buffer) -> tuple[Reply, Payload]:
             await asyncio.sleep(self.delay_s)
             return await handler(request, payload)
@@ -165,6 +167,43 @@ def test_a_straggler_takes_a_shard_when_another_node_has_just_died(size: int) ->
             assert rig.slow in (await rig.put())[1]
 
     with_rig(case, size, nodes=7)
+
+
+def test_a_straggler_that_stands_in_has_as_much_time_as_he_would_have_had() -> None:
+    async def case(rig: Rig) -> None:
+        rig.delay_s = 2.2
+        await rig.get_to_know()
+        for machine in (rig.sim.machines[0], rig.sim.machines[2]):
+            rig.sim.kill(machine, dark=True)
+        diverted = sum(rig.engine.diverted.values())
+        await asyncio.gather(*(rig.engine.put_object("b", key, body(rig.data), len(rig.data), {}) for key in "xy"))
+        assert sum(rig.engine.diverted.values()) > diverted
+
+    with_rig(case, 9_000_000, nodes=7)
+
+
+def test_a_shard_that_is_made_anew_goes_where_its_zone_has_room_though_others_answer_sooner() -> None:
+    async def refuse(request: Any, payload: Buffer) -> tuple[Reply, Payload]:
+        raise Overloaded("not now")
+
+    async def case(rig: Rig) -> None:
+        topology, rig.delay_s = rig.engine.peers.topology, 0.05
+        services = {service.id: service for machine in rig.sim.machines if (service := machine.service)}
+        zone = topology.node(rig.slow).zone
+        broken, *others = [services[node.id] for node in topology.map.nodes if node.zone == zone]
+        for kind in (FragCommit, Ping):
+            broken._quick.pop(kind, None)
+            broken._handlers[kind] = refuse
+        for service in others:
+            service._handlers[Ping] = rig.slowly(partial(_at_once, service._quick.pop(Ping)))
+        for _ in range(5):
+            assert max(Counter(topology.node(node).zone for node in (await rig.put())[1]).values()) == 2
+
+    with_rig(case, 9_000_000, nodes=9, zones=3)
+
+
+async def _at_once(handle: Callable[..., Any], request: Any, payload: Buffer) -> Any:
+    return handle(request, payload)
 
 
 def test_one_reader_alone_goes_round_a_node_that_is_not_late_enough_for_a_hedge() -> None:

@@ -188,12 +188,30 @@ def test_ranges_are_right_whoever_fetches_them_and_whoever_gives_up(with_rig: Ca
     with_rig(case)
 
 
-def test_who_waits_for_a_fetch_that_finds_too_few_shards_is_told_so_with_it(with_rig: Callable[[Case], None]) -> None:
+def test_a_small_range_waits_for_no_fetch_of_another(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        rig.delay_s = 2.0
+        large = asyncio.create_task(rig.read(0, BATCH))
+        await asyncio.sleep(0.1)
+        rig.delay_s = 0.0
+        await rig.read(5, 1000)
+        assert not large.done()
+        await large
+
+    with_rig(case)
+
+
+@pytest.mark.parametrize("after_s", [0.0, 1.0, 4.0])
+def test_without_shards_each_reader_has_its_own_time(with_rig: Callable[[Case], None], after_s: float) -> None:
     async def case(rig: Rig) -> None:
         for machine in rig.sim.machines[:3]:
             rig.sim.kill(machine)
-        errors = await asyncio.gather(*[rig.read(0, BATCH) for _ in range(3)], return_exceptions=True)
-        assert [type(error) for error in errors] == [QuorumLost] * 3 and len(rig.fetched) == 1
+        first, now = asyncio.create_task(rig.read(0, BATCH)), asyncio.get_running_loop().time
+        await asyncio.sleep(after_s)
+        began = now()
+        with pytest.raises(QuorumLost):
+            await rig.read(0, BATCH)
+        assert 4 < now() - began < limits.OPERATION_TIMEOUT_S and isinstance(first.exception(), QuorumLost)
 
     with_rig(case)
 

@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from objstore.codec.windows import Outgoing
-from objstore.engine import writing
+from objstore.engine import scattering, writing
 from objstore.engine.peers import Peers
 from objstore.model.errors import ObjstoreError, Overloaded
 from objstore.model.ids import NodeId
@@ -154,13 +154,13 @@ def test_windows_are_wide_only_for_few_clients_that_are_quick(
     """Memory, and the time for which a node is waited for, grow with them."""
     monkeypatch.setattr(writing, "WIDE_BYTES", 16 * MIB)
     seen: list[int] = []
-    add = writing.SegmentWriter.add
+    add = scattering.SegmentWriter.add
 
-    async def noting(self: writing.SegmentWriter, windows: Outgoing, digest: Any) -> None:
+    async def noting(self: scattering.SegmentWriter, windows: Outgoing, digest: Any) -> None:
         seen.append(windows.size // MIB)
         await add(self, windows, digest)
 
-    monkeypatch.setattr(writing.SegmentWriter, "add", noting)
+    monkeypatch.setattr(scattering.SegmentWriter, "add", noting)
 
     async def chunks() -> AsyncIterator[bytes]:
         for _ in range(22):
