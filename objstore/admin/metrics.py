@@ -395,6 +395,11 @@ PANELS = (
         "Durable write, p99", "s", (("{{instance}}", _quantile(0.99, "objstore_fsync_duration_seconds", "instance")),)
     ),
     Panel(
+        "Shards that go round a slow node",
+        "short",
+        (("{{node}}", "sum by (node) (rate(objstore_s3_diverted_shards_total[5m]))"),),
+    ),
+    Panel(
         "Event loop lag, p99", "s", (("{{instance}}", _quantile(0.99, "objstore_event_loop_lag_seconds", "instance")),)
     ),
     Panel(
