@@ -138,9 +138,15 @@ async def register(
 
 
 async def announce(
-    stack: AsyncExitStack, context: Context, link: Link, key: str, make_value: Callable[[], bytes], record: str = ""
+    stack: AsyncExitStack,
+    context: Context,
+    link: Link,
+    key: str,
+    make_value: Callable[[], bytes],
+    record: str = "",
+    ailment: Callable[[], str] = str,
 ) -> None:
-    heartbeat = Heartbeat(link.coordinator, key, make_value, context.config.lease_ttl_s, record)
+    heartbeat = Heartbeat(link.coordinator, key, make_value, context.config.lease_ttl_s, record, ailment)
     stack.push_async_callback(heartbeat.close)
     heartbeat.start()
     context.exporter.heartbeat = heartbeat

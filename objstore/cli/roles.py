@@ -192,7 +192,8 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
             )
         )
 
-    await announce(stack, context, link, NODES + service.id, refreshed_every(STATS_S, context.clock, lease))
+    value = refreshed_every(STATS_S, context.clock, lease)
+    await announce(stack, context, link, NODES + service.id, value, ailment=service.ailment)
     return address
 
 

@@ -38,11 +38,18 @@ def refreshed_every(seconds: float, clock: Clock, make: Callable[[], bytes]) -> 
 
 
 class Heartbeat:
-    """Beats every ttl_s / BEATS_PER_TTL. `make_value` is called at each beat."""
+    """Beats every ttl_s / BEATS_PER_TTL. `make_value` is called at each beat; none while there is an `ailment`."""
 
     def __init__(
-        self, coordinator: Coordinator, key: str, make_value: Callable[[], bytes], ttl_s: float, record: str = ""
+        self,
+        coordinator: Coordinator,
+        key: str,
+        make_value: Callable[[], bytes],
+        ttl_s: float,
+        record: str = "",
+        ailment: Callable[[], str] = str,
     ) -> None:
+        self._ailment = ailment
         self._coordinator = coordinator
         self._key = key
         self._make_value = make_value
@@ -87,9 +94,14 @@ class Heartbeat:
                 log.info("%s stays until its lease ends: %s", self._key, error)
 
     async def _run(self) -> None:
+        ailment = ""
         while True:
             try:
-                await self._beat()
+                before, ailment = ailment, self._ailment()
+                if not ailment:
+                    await self._beat()
+                elif not before:
+                    log.error("%s is given up for now: %s", self._key, ailment)
             except ObjstoreError as error:
                 if not self._silent:
                     log.warning("cannot keep %s alive, trying on: %s", self._key, error)

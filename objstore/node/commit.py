@@ -328,13 +328,15 @@ class GroupCommit:
 
     async def _commit(self) -> None:
         loop = asyncio.get_running_loop()
-        began = loop.time()
+        began = self.times.began_at = loop.time()
         try:
             stored = await loop.run_in_executor(None, self._storing())
         except OSError as error:
             self.is_short |= error.errno in NO_ROOM and bool(self._ahead)
             self._fail_all(self.failed(error))
             return
+        finally:
+            self.times.began_at = None
         self._settle_batch(stored, loop.time(), loop.time() - began)
 
     def _commit_inline(self) -> None:

@@ -40,6 +40,7 @@ from objstore.node.scrub_sources import Fragments, IndexRows, JournalRecords
 from objstore.node.sealed import SealedKV
 from objstore.node.space import Room, Thresholds
 from objstore.node.streams import Streams
+from objstore.node.sync_times import HUNG_S
 from objstore.node.volumes import VOLUME_BYTES, Volumes
 from objstore.ports import KV, Buffer, Clock, DamagedKV, Disk, Later, Payload, Random
 from objstore.wire import messages as msg
@@ -436,6 +437,12 @@ class NodeService:
         await asyncio.wait(self._tasks)
         await self._compactor.close()
         await self._commits.close()
+
+    def ailment(self) -> str:
+        """Why it should count as down though it answers, or "": as long as it has a lease nobody takes its place."""
+        if self._commits.times.hangs(asyncio.get_running_loop().time()):
+            return f"its disk has not finished a write in {HUNG_S:g} s; look at the kernel's log"
+        return ""
 
     def _ping(self, request: msg.Ping, payload: Buffer) -> tuple[Reply, Buffer]:
         sync_us = ceil(1e6 * self._commits.times.present_s(asyncio.get_running_loop().time()))

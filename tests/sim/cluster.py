@@ -267,7 +267,9 @@ class SimCluster:
             )
             return encode_lease(now)
 
-        machine.heartbeat = Heartbeat(self.coordinator(machine.name), f"nodes/{service.id}", say, TTL_S)
+        machine.heartbeat = Heartbeat(
+            self.coordinator(machine.name), f"nodes/{service.id}", say, TTL_S, ailment=service.ailment
+        )
         machine.heartbeat.start()
 
     def _ended(self, machine: SimNode, boot: int) -> None:

@@ -10,10 +10,11 @@ import pytest
 
 from objstore.engine.probes import PAUSE_S, PINGS_PER_S, Probes
 from objstore.model.ids import NodeId
+from objstore.node.sync_times import HUNG_S
 from objstore.register.quorum import sparing
 from objstore.wire.messages import Pong
 from tests.sim.cluster import SimCluster, SimNode
-from tests.sim.loop import run
+from tests.sim.loop import PROCESS, run
 from tests.unit.repair.rig import body, get
 
 LATE_S = 0.04  # no hedge helps
@@ -84,6 +85,29 @@ def test_it_is_asked_before_one_that_is_dead(monkeypatch: pytest.MonkeyPatch) ->
                 await get(engine, "b", key)
                 assert now() - began < 2 * LATE_S + 0.01  # the bucket, and the key
             assert engine.peers.probes.slow()
+
+    run(main, 2)
+
+
+def test_a_node_whose_disk_hangs_is_asked_last_then_replaced_for_as_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with SimCluster(2, nodes=7, repairer_count=1) as sim:
+            (one, two), machine, job_s = sim.engines[:2], sim.machines[0], sim.loop.job_s
+            assert machine.service is not None
+            await one.create_bucket("b")
+            sim.loop.slow_jobs[machine.name] = 1.0
+            monkeypatch.setattr(sim.loop, "job_s", lambda: 3 * HUNG_S if PROCESS.get() == machine.name else job_s())
+            for key in KEYS * 3:
+                await one.put_object("b", key, body(b"data"), 4, {})
+                await two.put_object("b", key, body(b"more"), 4, {})
+                two.peers.probes.note(1.0)
+                await asyncio.sleep(0.1)
+            assert two.peers.probes.behind() == [machine.service.id]
+            await asyncio.sleep(2 * HUNG_S)
+            assert one.peers.topology.map.current.out == (machine.service.id,)
+            del sim.loop.slow_jobs[machine.name]
+            monkeypatch.undo()
+            assert await sim.converged(10 * HUNG_S) == ""
 
     run(main, 2)
 
