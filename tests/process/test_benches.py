@@ -47,8 +47,9 @@ def test_a_bucket_goes_through_deaths_and_deletes_and_no_request_fails(capsys: p
 
 @pytest.mark.long
 def test_a_narrow_link_is_measured_beside_what_it_carries(capsys: pytest.CaptureFixture[str]) -> None:
-    with own_network([]):  # or it is skipped
-        assert network.main(["gateway", "--only", "8MiB", "--seconds", "5", "--json"]) == 0
+    with own_network([]):
+        pass  # or it is skipped
+    assert network.main(["gateway", "--only", "8MiB", "--seconds", "5", "--json"]) == 0
     figures = json.loads(capsys.readouterr().out)["figures"]
     assert [(one["what"][:3], round(one["of"])) for one in figures] == [("get", 120), ("put", 80)]
 
