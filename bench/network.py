@@ -87,6 +87,8 @@ def main(words: Sequence[str] | None = None) -> int:
     found.add_argument("--only", default="", metavar="TEXT", help="loads that have this in their size, such as 8MiB")
     arguments = found.parse_args(words)
     brake = arguments.brake
+    if arguments.mbit is not None and (brake == "stalls" or arguments.mbit <= 0):
+        found.error("--mbit: a number above 0, and only for gateway or node")
     mbit_per_s = arguments.mbit or (1000 if brake == "gateway" else 100)
     loads = [(size, connections) for size, connections in LOADS[brake] if arguments.only in size_text(size)]
     if not loads:

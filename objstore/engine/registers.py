@@ -400,7 +400,7 @@ class Registers:
         return sparing(sets, self._peers.are_up(members(sets)), slow)
 
     def _spared(self, key: RegisterKey, slow: Collection[NodeId]) -> list[NodeId]:
-        """Those of its acceptors that a read would not ask."""
+        """Those of its acceptors that are down, or slow and not needed for a majority."""
         sets = self._target(key).sets
         return [node for node, is_asked in zip(members(sets), self._preferred(sets, slow), strict=True) if not is_asked]
 

@@ -90,7 +90,13 @@ class BlobWriter:
         name = self._peers.topology.node(node).name
         count = self.diverted[name] = self.diverted.get(name, 0) + 1
         if str(count).rstrip("0") == "1":  # ever more seldom
-            log.warning("node %s is much slower than the others, which take its shards (%d so far)", name, count)
+            log.warning(
+                "node %s is much slower than the others, which take its shards (%d so far); look at its disk and its "
+                "link, and if it stays so: objstore node drain %s",
+                name,
+                count,
+                name,
+            )
 
     async def _store(
         self, body: ExactReader, writer: SegmentWriter, ticket: Ticket, digest: Callable[[Buffer], object]

@@ -52,6 +52,7 @@ def test_a_narrow_link_is_measured_beside_what_it_carries(capsys: pytest.Capture
     assert network.main(["gateway", "--only", "8MiB", "--seconds", "5", "--json"]) == 0
     figures = json.loads(capsys.readouterr().out)["figures"]
     assert [(one["what"][:3], round(one["of"])) for one in figures] == [("get", 120), ("put", 80)]
+    assert all(one["value"] > 0 for one in figures)
 
 
 def test_a_rival_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
