@@ -45,11 +45,12 @@ class NoNamespaces(Exception):
     """This machine, or this user, cannot have them."""
 
 
-def run(*command: str) -> None:
-    """RuntimeError with what the program said."""
-    found = subprocess.run(command, capture_output=True, text=True, timeout=30)
+def run(*command: str, environment: Mapping[str, str] | None = None) -> str:
+    """What it prints; RuntimeError with what the program said."""
+    found = subprocess.run(command, capture_output=True, text=True, timeout=30, env=environment)
     if found.returncode:
         raise RuntimeError(f"{' '.join(command)}: {found.stderr.strip()}")
+    return found.stdout
 
 
 class Network:
@@ -254,6 +255,16 @@ class NetCluster:
             finally:
                 is_over.set()
         stalls.result()
+
+    def kill(self, name: str) -> None:
+        self._processes[name].kill()
+
+    def objstore(self, *words: str) -> str:
+        """What that command prints. RuntimeError if it fails."""
+        config = self._folder / "empty.toml"  # all is in the environment
+        config.touch()
+        command = self.network.command(CLIENT, sys.executable, "-P", "-m", "objstore", *words, "--config", str(config))
+        return run(*command, environment=self._environment)
 
     def log(self, name: str) -> str:
         return (self._folder / f"{name}.log").read_text()[-3000:]

@@ -4,15 +4,19 @@ The machines are network namespaces, so it takes root, `ip` and `tc`. Clients co
 the gateway, which has no cache. With the gateway's link narrow a figure stands beside what that carries of objects: a
 PUT sends one and a half times its size. Else it stands beside the same cluster just before, without the brake. Each
 is one run on a new cluster; a request that fails ends the bench.
+
+`repair` is of what is written: after the death of another node than the one with the narrow link, and when that one is
+drained. Each stands beside another cluster without the brake.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 import tempfile
-from collections.abc import Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
 from bench.figures import Figure, parser, show
@@ -27,14 +31,19 @@ NAMES = ("c1", *(f"n{number + 1}" for number in range(NODES)), "g1", "r1")
 PREPARED_BYTES, PREPARED_MIN = 4 * MIB, 16
 PAYLOAD = 1448 / 1514  # of a packet of TCP over Ethernet
 STOPPED_S, RUNNING_S = 0.03, 0.005
+REPAIRED_BYTES = 2048 * MIB
+REPAIR_S_MAX = 600.0
+SOON_OUT = {"OBJSTORE_REPAIR__DOWN_AFTER_S": "2", "OBJSTORE_REPAIR__OUT_AFTER_S": "6"}  # clients are forgotten by then
 BRAKES = {
     "gateway": "the gateway has {mbit} Mbit/s",
     "node": "one node has {mbit} Mbit/s",
+    "repair": "repair, where one node has {mbit} Mbit/s",
     "stalls": f"one node stands still for {STOPPED_S * 1000:g} of {(STOPPED_S + RUNNING_S) * 1000:g} ms",
 }
 LOADS = {
     "gateway": ((MIB, 256), (8 * MIB, 32), (64 * MIB, 8)),
     "node": ((MIB, 16), (8 * MIB, 1), (8 * MIB, 16), (64 * MIB, 4)),
+    "repair": ((8 * MIB, 8),),
     "stalls": ((4 * KIB, 1), (4 * KIB, 16)),
 }  # size and connections
 
@@ -45,10 +54,44 @@ def braked(cluster: NetCluster, brake: str, mbit_per_s: int) -> AbstractContextM
     return cluster.network.narrowed("g1" if brake == "gateway" else "n1", mbit_per_s)
 
 
+@contextmanager
+def new_cluster(settings: Mapping[str, str]) -> Iterator[NetCluster]:
+    with Network(NAMES) as network, tempfile.TemporaryDirectory(prefix="objstore-bench-") as folder:
+        with NetCluster(network, Path(folder), NODES, f"{K}+{M}", 1, 1, settings) as cluster:
+            cluster.wait_healthy()
+            yield cluster
+
+
+def server_of(cluster: NetCluster) -> Server:
+    return Server(Endpoint("objstore", cluster.network.address("g1"), GATEWAY_PORT, ACCESS_KEY, SECRET_KEY), tuple)
+
+
+async def fill(cluster: NetCluster, phase: Phase) -> None:
+    async with sessions([server_of(cluster)]) as (session,):
+        await session.fill(phase, quiet)
+
+
+def repaired_mb_s(work: str, mbit_per_s: int | None, size: int, connections: int) -> float:
+    phase = Phase("get", size, connections, 1, 0, prepared=REPAIRED_BYTES // size)
+    with new_cluster(SOON_OUT) as cluster:
+        cluster.network.inside(lambda: asyncio.run(fill(cluster, phase)))
+        cluster.wait(lambda status: status.objects is not None and status.objects.total == phase.prepared, REPAIR_S_MAX)
+        before = cluster.wait_healthy().receipt
+        with cluster.network.narrowed("n1", mbit_per_s) if mbit_per_s else nullcontext():
+            if work == "rebuild":
+                cluster.kill("n2")
+            else:
+                cluster.objstore("node", "drain", "n1")
+                revision = json.loads(cluster.objstore("plan", "show", "--json"))["revision"]
+                cluster.objstore("plan", "apply", f"--if-rev={revision}")
+            receipt = cluster.wait(lambda status: status.receipt not in (before, None), REPAIR_S_MAX).receipt
+    assert receipt is not None
+    return receipt.bytes / receipt.worked_s / 1e6
+
+
 async def measure(cluster: NetCluster, brake: str, mbit_per_s: int, phases: Sequence[Phase]) -> list[Figure]:
-    endpoint = Endpoint("objstore", cluster.network.address("g1"), GATEWAY_PORT, ACCESS_KEY, SECRET_KEY)
     figures = []
-    async with sessions([Server(endpoint, tuple)]) as (session,):
+    async with sessions([server_of(cluster)]) as (session,):
 
         async def per_s(phase: Phase) -> float:
             """By the latency: large operations end in waves, of which few are counted."""
@@ -71,24 +114,32 @@ async def measure(cluster: NetCluster, brake: str, mbit_per_s: int, phases: Sequ
 
 
 def on_new_cluster(brake: str, mbit_per_s: int, size: int, connections: int, seconds: float) -> list[Figure]:
+    if brake == "repair":
+        found = {
+            work: [repaired_mb_s(work, mbit, size, connections) for mbit in (mbit_per_s, None)]
+            for work in ("rebuild", "drain")
+        }
+        return [
+            Figure(f"{work} {size_text(size)}", slow, "MB/s", "without", wide) for work, (slow, wide) in found.items()
+        ]
     operations = ("get", "put") if size >= MIB else ("get", "list", "put")
     prepared = max(PREPARED_MIN, PREPARED_BYTES // size)
     phases = [Phase(one, size, connections, seconds, seconds, prepared=prepared) for one in operations]
-    with Network(NAMES) as network, tempfile.TemporaryDirectory(prefix="objstore-bench-") as folder:
-        with NetCluster(network, Path(folder), NODES, f"{K}+{M}", 1, 1, WITHOUT_CACHE) as cluster:
-            cluster.wait_healthy()
-            return network.inside(lambda: asyncio.run(measure(cluster, brake, mbit_per_s, phases)))
+    with new_cluster(WITHOUT_CACHE) as cluster:
+        return cluster.network.inside(lambda: asyncio.run(measure(cluster, brake, mbit_per_s, phases)))
 
 
 def main(words: Sequence[str] | None = None) -> int:
     found = parser(__doc__, seconds=10.0)
-    found.add_argument("brake", choices=BRAKES, help="the link of the gateway or of a node, or a node that stalls")
-    found.add_argument("--mbit", type=int, help="that the link carries a second (default: gateway 1000, node 100)")
+    found.add_argument(
+        "brake", choices=BRAKES, help="the link of the gateway or of a node, repair beside that, or a node that stalls"
+    )
+    found.add_argument("--mbit", type=int, help="that the link carries a second (default: gateway 1000, else 100)")
     found.add_argument("--only", default="", metavar="TEXT", help="loads that have this in their size, such as 8MiB")
     arguments = found.parse_args(words)
     brake = arguments.brake
     if arguments.mbit is not None and (brake == "stalls" or arguments.mbit <= 0):
-        found.error("--mbit: a number above 0, and only for gateway or node")
+        found.error("--mbit: a number above 0, and not for stalls")
     mbit_per_s = arguments.mbit or (1000 if brake == "gateway" else 100)
     loads = [(size, connections) for size, connections in LOADS[brake] if arguments.only in size_text(size)]
     if not loads:

@@ -24,6 +24,7 @@ class Code(NamedTuple):
 _ALL = (
     Code("NODE_DOWN", "warning", "a node does not answer, or its lease has ended", "objstore watch"),
     Code("NODE_LATE", "warning", "a node holds its lease, but does not answer in time", "objstore watch"),
+    Code("NODE_SLOW", "info", "a node is much slower than the others, and is gone round", "objstore health NODE_SLOW"),
     Code("NODE_OUT", "warning", "a node was given up; its data are rebuilt on the others", "objstore node list"),
     Code("LINK_DOWN", "warning", "a gateway or repairer does not reach a node that is up", "objstore health LINK_DOWN"),
     Code("NODE_FULL", "warning", "a node takes no new data; others stand in for it", "objstore node list"),

@@ -49,6 +49,10 @@ def machine_reasons(
         if node.index_size_bytes and node.index_used_bytes > INDEX_NEARFULL * node.index_size_bytes:
             used, size = figures.size(node.index_used_bytes), figures.size(node.index_size_bytes)
             reasons.append(Reason("MAP_NEARFULL", f"{where}: {used} of {size} of its metadata index used"))
+        if sufferers := sorted(other.name for other in others if node.name in other.slow):
+            works = ", ".join(sorted({work for other in others for work in other.slow.get(node.name, ())}))
+            text = f"{where} is much slower than the others ({works}), as seen from {' '.join(sufferers)}"
+            reasons.append(Reason("NODE_SLOW", text))
     versions = sorted({node.version for node in nodes} | {other.version for other in others})
     if len(versions) > 1:
         reasons.append(Reason("VERSION_MIXED", f"processes of different versions: {', '.join(versions)}"))

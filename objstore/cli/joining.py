@@ -21,7 +21,7 @@ from objstore.cli.coordination import WAITING_RETRY_S, Waiting, cluster_id_of, c
 from objstore.cli.exporter import Exporter
 from objstore.cluster.directory import Directory
 from objstore.cluster.lease import Heartbeat
-from objstore.cluster.lookout import Lookout
+from objstore.cluster.lookout import Lookout, SlowNodes
 from objstore.cluster.port import KNOWN, Coordinator
 from objstore.config import Config
 from objstore.config.digests import digests
@@ -117,8 +117,8 @@ async def listen(
     return server.address
 
 
-def look_out(stack: AsyncExitStack, context: Context, link: Link, directory: Directory) -> Lookout:
-    lookout = Lookout(directory, link.transport, context.clock)
+def look_out(stack: AsyncExitStack, context: Context, link: Link, directory: Directory, slow: SlowNodes) -> Lookout:
+    lookout = Lookout(directory, link.transport, context.clock, slow)
     stack.callback(asyncio.create_task(lookout.run(), name="lookout").cancel)
     return lookout
 

@@ -313,7 +313,8 @@ async def gateway(context: Context) -> AsyncIterator[str]:
         if not context.worker:
             finding = partial(reached_by, section.advertise, running.address, coordinator_hosts(context.config))
             address = await asyncio.get_running_loop().run_in_executor(None, finding)
-            await register(stack, context, link, look_out(stack, context, link, directory), GATEWAYS, address)
+            lookout = look_out(stack, context, link, directory, peers.slow_nodes)
+            await register(stack, context, link, lookout, GATEWAYS, address)
         yield running.address
 
 
@@ -347,8 +348,8 @@ async def repairer(context: Context) -> AsyncIterator[str]:
         link = await join(stack, context)
         directory = await follow_map(stack, context, link)
         sender = sender_of(stack, context.config, context.clock)
-        lookout = look_out(stack, context, link, directory)
-        working = Repairer(
+        lookout = look_out(stack, context, link, directory, lambda: working.slow_nodes())
+        working: Repairer = Repairer(
             link.coordinator,
             directory,
             link.transport,

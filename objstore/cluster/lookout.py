@@ -1,13 +1,14 @@
 """What a gateway or repairer finds out about the nodes by itself, and says in its lease.
 
-Whoever makes a status asks the nodes from where it is. That this process does not reach one of them, or that its own
-clock is wrong, only this process can tell. One thing is decided by it: a repairer that does not reach the nodes lets
-another one lead.
+Whoever makes a status asks the nodes from where it is. That this process does not reach one of them, that one is slow
+with its work, or that its own clock is wrong, only this process can tell. One thing is decided by it: a repairer that
+does not reach the nodes lets another one lead.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from objstore.cluster.directory import Directory
@@ -25,9 +26,13 @@ PATIENCE_S = 1.0
 MISSED = 3  # looks in a row: a node that was just stopped loses its lease meanwhile
 CLOCK_STEP_MS = 1000  # less is not worth a new lease
 
+SlowNodes = Callable[[], Mapping[str, tuple[str, ...]]]
+"""As `Peers.slow_nodes`."""
+
 
 class Lookout:
-    def __init__(self, directory: Directory, transport: Transport, clock: Clock) -> None:
+    def __init__(self, directory: Directory, transport: Transport, clock: Clock, slow: SlowNodes) -> None:
+        self._slow = slow
         self._directory = directory
         self._transport = transport
         self._clock = clock
@@ -39,7 +44,7 @@ class Lookout:
         """As fields of `GatewayLease`."""
         names = tuple(sorted(self._unreached))
         why = self._unreached[names[0]] if names else ""
-        return {"unreached": names, "unreached_why": why, "clock_ms": self._clock_ms}
+        return {"unreached": names, "unreached_why": why, "clock_ms": self._clock_ms, "slow": self._slow()}
 
     async def gives_way(self, coordinator: Coordinator, name: str) -> bool:
         """Most nodes do not answer this repairer, called `name`, and fewer are silent for another one."""

@@ -13,18 +13,17 @@ from collections.abc import Iterable
 from objstore.engine.stragglers import Stragglers
 from objstore.model.ids import NodeId
 
-STRAGGLING_S = 0.01  # to decode in its place costs less
 _LEARNING = 0.25  # weight of one shard in what is usual
 
 
 class Backlog:
     """Times are monotonic seconds."""
 
-    def __init__(self) -> None:
+    def __init__(self, stragglers: Stragglers) -> None:
         self._asked: defaultdict[NodeId, dict[int, float]] = defaultdict(dict)  # oldest first
         self._usual_s: defaultdict[NodeId, float] = defaultdict(float)
         self._last = 0
-        self.stragglers = Stragglers(STRAGGLING_S)
+        self.stragglers = stragglers
 
     def begin(self, node: NodeId, now: float) -> int:
         """Returns what `end` has to be given, whatever the answer."""

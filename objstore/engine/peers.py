@@ -18,6 +18,7 @@ from objstore.cluster.directory import Directory
 from objstore.engine.admission import Admission
 from objstore.engine.calls import ask
 from objstore.engine.probes import Probes
+from objstore.engine.stragglers import ByWork
 from objstore.model import limits
 from objstore.model.errors import (
     DeadlineExceeded,
@@ -56,7 +57,8 @@ class Peers:
     def __init__(self, directory: Directory, transport: Transport, clock: Clock) -> None:
         self.directory = directory
         self.admission = Admission()
-        self.probes = Probes(self.send, self.live)
+        self.stragglers = ByWork()
+        self.probes = Probes(self.send, self.live, self.stragglers)
         self._transport = transport
         self._clock = clock
         self._health: dict[NodeId, _Health] = {}
@@ -272,6 +274,11 @@ class Peers:
     def live(self) -> tuple[NodeId, ...]:
         """Members that are up, in the order of the map."""
         return tuple(node for node in self.topology.node_ids if self.is_up(node))
+
+    def slow_nodes(self) -> dict[str, tuple[str, ...]]:
+        """As `GatewayLease.slow`."""
+        lasting = self.stragglers.lasting(asyncio.get_running_loop().time())
+        return {lease.name: works for node, works in sorted(lasting.items()) if (lease := self.directory.lease(node))}
 
     def up_first(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         return sorted(nodes, key=lambda node: not self.is_up(node))

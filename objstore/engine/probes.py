@@ -12,27 +12,25 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
-from objstore.engine.stragglers import Stragglers
+from objstore.engine.stragglers import ByWork
 from objstore.model.errors import DeadlineExceeded, ObjstoreError
 from objstore.model.ids import NodeId
 from objstore.wire.messages import Ping, Pong, Reply
 
-DELAY_S = 0.005  # less is the noise of a busy machine
-SYNC_DELAY_S = 0.01
-PAUSE_S = 5.0  # for which a straggler is asked last at least, unless later pings clear it
+LONG_S = 0.005
 AFTER_S = 0.25  # in the mean
 PINGS_PER_S = 32  # at most
 _GOLDEN = 0.6180339887  # its multiples are spread most evenly between 0 and 1
 
 
 class Probes:
-    """`send`, `live`: as of `Peers`."""
+    """`send`, `live`, `stragglers`: as of `Peers`."""
 
-    def __init__(self, send: Callable[..., None], live: Callable[[], Sequence[NodeId]]) -> None:
+    def __init__(self, send: Callable[..., None], live: Callable[[], Sequence[NodeId]], stragglers: ByWork) -> None:
         self._send = send
         self._live = live
-        self._answering = Stragglers(DELAY_S, PAUSE_S)
-        self._syncing = Stragglers(SYNC_DELAY_S, PAUSE_S)
+        self._answering = stragglers.pings
+        self._syncing = stragglers.syncs
         self._timer: asyncio.TimerHandle | None = None  # until the pings that it sends are answered
         self._phase = 0.0
         self._is_closed = False
@@ -49,7 +47,7 @@ class Probes:
     def note(self, waited_s: float) -> None:
         """For a majority that had little to do. The pings follow after an uneven time: a node that runs in bursts, as
         under a quota of CPU, has just begun one, and would begin another after any fixed time that fits its beat."""
-        if waited_s > DELAY_S and self._timer is None and not self._is_closed:
+        if waited_s > LONG_S and self._timer is None and not self._is_closed:
             self._phase = (self._phase + _GOLDEN) % 1
             after_s = max(AFTER_S, len(self._live()) / PINGS_PER_S) * (0.5 + self._phase)
             self._timer = asyncio.get_running_loop().call_later(after_s, self._ping)

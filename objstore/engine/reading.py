@@ -51,7 +51,7 @@ class BlobReader:
     def __init__(self, peers: Peers, cache_bytes: int = 0) -> None:
         """`cache_bytes`: so much of what was read lately is kept."""
         self._peers = peers
-        self._backlog = Backlog()
+        self._backlog = Backlog(peers.stragglers.reads)
         self._cache = BlobCache(cache_bytes)
         self._shares = cache_bytes > 0
         self._coming: dict[Batch, _Coming] = {}  # whole ones

@@ -4,6 +4,10 @@ INV: nothing counts as stored before the target has read it back from its disk, 
 deleted before the copy at home has been read back. Memory is a window per job, whatever the segment's size.
 
 A shard of one window takes two round trips. Beside clients repair has few operations under way: these set its speed.
+
+Any k shards will do, so a straggler is read from last, and what is to be moved away from it is made from others. A copy
+has one source and shows nothing by comparison: when one takes long, the next ones are made from k shards, that one
+among them, until it is known whether it was the source that was slow.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
+from math import inf
 from typing import NamedTuple
 
 import msgspec
@@ -29,9 +34,10 @@ from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import SegmentShape, shape_for
 from objstore.codec.windows import remake, window_length
 from objstore.engine.calls import Calls, ask
+from objstore.engine.stragglers import Stragglers
 from objstore.engine.types import Moved, Placed, Trimmed
 from objstore.model import limits
-from objstore.model.errors import Corrupt, NotFound, ObjstoreError, QuorumLost, Unreachable
+from objstore.model.errors import Corrupt, DeadlineExceeded, NotFound, ObjstoreError, QuorumLost, Unreachable
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.ports import Buffer
@@ -57,6 +63,11 @@ THREAD_FROM = limits.MIB  # of what is read; below, a thread costs more than the
 READ_TIMEOUT_S = 10.0
 WRITE_TIMEOUT_S = 20.0
 VERIFY_TIMEOUT_S = 60.0
+DOUBT_S = 0.05  # a read for a copy that takes longer has its node compared with others,
+DOUBT_AGAIN_S = 60.0  # but not more often: that takes k times the bytes
+
+Held = tuple[int, NodeId]
+"""A shard, and a node that has it."""
 
 Slot = Callable[[int], AbstractAsyncContextManager[None]]
 """An operation that writes so many bytes: entered when it may begin, left when it is done (pace of repair)."""
@@ -101,10 +112,18 @@ def _freely(count: int) -> AbstractAsyncContextManager[None]:
     return nullcontext()
 
 
+def _sources(holders: Mapping[int, Sequence[NodeId]]) -> list[Held]:
+    """One for each shard, then second copies."""
+    first = [(shard, node) for shard in sorted(holders) for node in holders[shard][:1]]
+    return first + [(shard, node) for shard in sorted(holders) for node in holders[shard][1:]]
+
+
 class Rebuilder:
     """`backfill`: no client waits, and what it writes is no new data, so that nodes take it for longer."""
 
-    def __init__(self, calls: Calls, buffers: Buffers, *, backfill: bool = True) -> None:
+    def __init__(self, calls: Calls, buffers: Buffers, stragglers: Stragglers, *, backfill: bool = True) -> None:
+        self._stragglers = stragglers
+        self._doubted_at: dict[NodeId, float] = {}
         self._buffers = buffers
         self._calls = calls
         self._backfill = backfill
@@ -115,10 +134,9 @@ class Rebuilder:
         window_bytes: read at a time, from all sources together, though never less than a stripe."""
         stored: list[Stored] = []
         for moved in job.move:
-            source = self._source(job, {moved.shard: (moved.source,)}, need=1)
-            stored += await self._store(job, source, [Placed(moved.shard, moved.target)], slot, window_bytes)
+            stored += await self._move(job, moved, slot, window_bytes)
         if job.rebuild:
-            source = self._source(job, job.holders, need=job.blob.k)
+            source = self._source(job, _sources(job.holders), job.blob.k)
             stored += await self._store(job, source, job.rebuild, slot, window_bytes)
         return stored
 
@@ -138,26 +156,45 @@ class Rebuilder:
 
         return delete
 
-    def _source(self, job: Job, holders: Mapping[int, Sequence[NodeId]], *, need: int) -> _Source:
-        return _Source(self._calls, job, holders, need, backfill=self._backfill)
+    async def _move(self, job: Job, moved: Moved, slot: Slot, window_bytes: int) -> list[Stored]:
+        node, own = moved.source, [(moved.shard, moved.source)]
+        others = {shard: nodes for shard, nodes in job.holders.items() if shard != moved.shard}
+        able = sum(any(map(self._calls.is_up, nodes)) for nodes in others.values())
+        if node in self._stragglers.suspects and able >= job.blob.k:
+            source = self._source(job, own + _sources(others), job.blob.k)
+        else:
+            source = self._source(job, own, 1)
+        try:
+            return await self._store(job, source, [Placed(moved.shard, moved.target)], slot, window_bytes)
+        finally:
+            now = asyncio.get_running_loop().time()
+            if (
+                source.need == 1
+                and source.slowest_s > DOUBT_S
+                and now > self._doubted_at.get(node, -inf) + DOUBT_AGAIN_S
+            ):
+                self._doubted_at[node] = now
+                self._stragglers.doubt(node, now)
 
-    async def _header(self, job: Job, holders: Mapping[int, Sequence[NodeId]]) -> EnvelopeHeader:
-        """From any holder whose header reads well and names this segment."""
+    def _source(self, job: Job, sources: list[Held], need: int) -> _Source:
+        return _Source(self._calls, self._stragglers, job, sources, need, backfill=self._backfill)
+
+    async def _header(self, job: Job, holders: Sequence[Held]) -> EnvelopeHeader:
+        """From the first holder whose header reads well and names this segment."""
         problem: ObjstoreError = QuorumLost("no node that holds a shard of this segment answers")
-        for shard, nodes in sorted(holders.items(), key=lambda held: not all(map(self._calls.is_up, held[1]))):
-            for node in nodes:
-                try:
-                    request = FragHead(job.fragment(shard).pack())
-                    _, raw = await ask(self._calls, node, request, Ok, timeout_s=READ_TIMEOUT_S)
-                    header, _ = decode_header(raw)
-                    if fragment_of(header) != job.fragment(shard):
-                        raise Corrupt(f"node {node} has another fragment's header for shard {shard}")
-                    return header
-                except Corrupt as error:
-                    problem = error
-                    await self._accuse(node, job.fragment(shard))
-                except ObjstoreError as error:
-                    problem = error
+        for shard, node in holders:
+            try:
+                request = FragHead(job.fragment(shard).pack())
+                _, raw = await ask(self._calls, node, request, Ok, timeout_s=READ_TIMEOUT_S)
+                header, _ = decode_header(raw)
+                if fragment_of(header) != job.fragment(shard):
+                    raise Corrupt(f"node {node} has another fragment's header for shard {shard}")
+                return header
+            except Corrupt as error:
+                problem = error
+                await self._accuse(node, job.fragment(shard))
+            except ObjstoreError as error:
+                problem = error
         raise problem
 
     async def _store(
@@ -195,7 +232,7 @@ class Rebuilder:
         self, job: Job, source: _Source, read: dict[int, Read], stripes: range
     ) -> EnvelopeHeader:
         """Both are asked for at once."""
-        header = asyncio.create_task(self._header(job, source.holders))
+        header = asyncio.create_task(self._header(job, source.in_order()))
         try:
             await source.fill(read, stripes)
             return await header
@@ -243,46 +280,58 @@ class _Source:
     """Windows of a segment from any `need` shards; a shard that fails is left for another. Nothing is verified here."""
 
     def __init__(
-        self, calls: Calls, job: Job, holders: Mapping[int, Sequence[NodeId]], need: int, *, backfill: bool
+        self, calls: Calls, stragglers: Stragglers, job: Job, sources: list[Held], need: int, *, backfill: bool
     ) -> None:
-        self.holders = holders
         self.need = need
+        self.slowest_s = 0.0  # of its reads
+        self._stragglers = stragglers
+        self._now = asyncio.get_running_loop().time
         self._backfill = backfill
         self._calls = calls
         self._job = job
         self._shape = job.shape
-        self._sources = [(shard, node) for shard in sorted(holders) for node in holders[shard][:1]]
-        self._sources += [(shard, node) for shard in sorted(holders) for node in holders[shard][1:]]
-        self._sources.sort(key=lambda source: not calls.is_up(source[1]))  # it may have fallen silent since the plan
+        self._sources = sources
         self._problem = "too few shards answer"
+
+    def in_order(self) -> list[Held]:
+        """The best first. A node may have fallen silent since the plan."""
+        slow = self._stragglers.left_out(self._now())
+        return sorted(self._sources, key=lambda source: (not self._calls.is_up(source[1]), source[1] in slow))
 
     async def fill(self, read: dict[int, Read], stripes: range) -> None:
         """Read more shards, until there are `need`."""
         while len(read) < self.need:
             chosen: dict[int, NodeId] = {}
-            for shard, node in self._sources:
+            for shard, node in self.in_order():
                 if shard not in read and shard not in chosen and len(read) + len(chosen) < self.need:
                     chosen[shard] = node
             if len(read) + len(chosen) < self.need:
                 raise QuorumLost(f"{self.need} shards are needed and {len(read)} read well: {self._problem}")
-            reads = (self._read(shard, node, stripes) for shard, node in chosen.items())
+            began, took_s = self._now(), dict[NodeId, float]()
+            reads = (self._read(shard, node, stripes, took_s) for shard, node in chosen.items())
             for shard, found in zip(chosen, await asyncio.gather(*reads), strict=True):
                 if found is not None:
                     read[shard] = found
+            self._stragglers.compare(took_s, began, self._now())
+            self.slowest_s = max((self.slowest_s, *took_s.values()))
 
     def drop(self, shard: int, node: NodeId, error: ObjstoreError) -> None:
         """Read no more from there."""
         self._problem = str(error)
         self._sources.remove((shard, node))
 
-    async def _read(self, shard: int, node: NodeId, stripes: range) -> Read | None:
+    async def _read(self, shard: int, node: NodeId, stripes: range, took_s: dict[NodeId, float]) -> Read | None:
         offset, length = self._shape.cell_offset(stripes.start), window_length(self._shape, shard, stripes)
         request = FragRead(self._job.fragment(shard).pack(), offset, length, self._backfill)
+        began = self._now()
         try:
             _, raw = await ask(self._calls, node, request, Ok, timeout_s=READ_TIMEOUT_S)
         except ObjstoreError as error:
+            if isinstance(error, DeadlineExceeded):
+                took_s[node] = self._now() - began
             self.drop(shard, node, error)
             return None
+        took_s[node] = self._now() - began
         return Read(node, raw)
 
 

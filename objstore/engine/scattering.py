@@ -24,7 +24,6 @@ from objstore.engine.peers import Peers
 from objstore.engine.placing import Placer
 from objstore.engine.rebuilding import Job, Rebuilder
 from objstore.engine.sinks import OPENING_S, PUT_TIMEOUT_S, Busy, OneShot, Route, Sink, Stream
-from objstore.engine.stragglers import Stragglers
 from objstore.engine.types import Placed
 from objstore.model import limits
 from objstore.model.errors import DeadlineExceeded, InsufficientStorage, ObjstoreError, QuorumLost
@@ -73,11 +72,8 @@ def _hash(cells: Iterable[Buffer], digest: Callable[[Buffer], object]) -> None:
 class SegmentWriter:
     """One segment on its way to its nodes: add all its windows in order, and finish; close if any of it fails."""
 
-    def __init__(
-        self, peers: Peers, ref: BlobRef, segment: int, codec: Codec, label: BlobLabel, stragglers: Stragglers
-    ) -> None:
+    def __init__(self, peers: Peers, ref: BlobRef, segment: int, codec: Codec, label: BlobLabel) -> None:
         topology = peers.topology
-        self._stragglers = stragglers
         self._began = asyncio.get_running_loop().time()
         self._peers = peers
         self._ref = ref
@@ -109,7 +105,7 @@ class SegmentWriter:
         if placer.owners_usable <= ref.k and sum(map(peers.takes_data, topology.node_ids)) <= ref.k:
             # So many do not die at once: more likely they cannot renew their leases.
             placer = Placer(owners, handoff, peers.may_take_data, peers.is_full, self._fits)
-        if slow := stragglers.left_out(self._began):
+        if slow := peers.stragglers.writes.left_out(self._began):
             placer.relieve(slow)
         self.relieved = placer.relieved
         self._busy = Busy()
@@ -187,7 +183,7 @@ class SegmentWriter:
             if leaving is not None:
                 await leaving
             absent = await self._finish_sinks(deadline)
-        self._stragglers.compare(self._took_s, self._began, loop.time())
+        self._peers.stragglers.writes.compare(self._took_s, self._began, loop.time())
         if self._is_short(absent):  # those in line would learn it too late
             ticket.give_back()
         if absent:
@@ -339,7 +335,8 @@ class SegmentWriter:
                 if isinstance(sink, OneShot):
                     await sink.offer(node)
                 else:
-                    await Rebuilder(self._peers, self._peers.buffer_for, backfill=False).run(job)
+                    peers = self._peers
+                    await Rebuilder(peers, peers.buffer_for, peers.stragglers.reads, backfill=False).run(job)
         except TimeoutError:
             sink.error = DeadlineExceeded(f"node {node} did not take a shard within {PLACE_S:g} s")
             return False

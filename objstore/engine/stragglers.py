@@ -18,6 +18,9 @@ LATE_TIMES = 3.0  # as long as the median
 STRIKES = 3
 PAUSE_TIMES = 20.0  # its delay: so it costs a twentieth of the time to see whether it is still slow
 PAUSE_MAX_S = 60.0
+PROBED_PAUSE_S = 5.0  # for so long at least a straggler is asked last, unless later pings clear it
+LASTING_S = 10.0  # who is a straggler for less is not worth a word,
+REMEMBERED_S = 30.0  # nor so long after his last pause
 
 
 @dataclass(slots=True)
@@ -25,6 +28,7 @@ class _Record:
     strikes: int = 0
     struck_at: float = -inf
     counted_at: float = -inf  # for or against it
+    left_out_since: float = -inf  # again and again
     left_out_until: float = -inf
 
 
@@ -51,13 +55,46 @@ class Stragglers:
                 if not record.strikes:
                     del self._records[node]
 
+    def doubt(self, node: NodeId, now: float) -> None:
+        """It took long for work that it had alone: a suspect, until rounds that begin from now on have told."""
+        self._records.setdefault(node, _Record(1, now, now))
+
     def _strike(self, record: _Record, delay_s: float, began: float, now: float) -> None:
         if began >= record.struck_at:
             record.strikes = min(record.strikes + 1, STRIKES)
             record.struck_at = record.counted_at = now
         if record.strikes == STRIKES:
             pause_s = min(max(PAUSE_TIMES * delay_s, self._pause_s), PAUSE_MAX_S)
+            if began > record.left_out_until + REMEMBERED_S:
+                record.left_out_since = now
             record.left_out_until = max(record.left_out_until, now + pause_s)
 
     def left_out(self, now: float) -> list[NodeId]:
         return [node for node, record in self._records.items() if now < record.left_out_until]
+
+    def lasting(self, now: float) -> list[NodeId]:
+        """Those that somebody should have a look at."""
+        return [
+            node
+            for node, record in self._records.items()
+            if record.left_out_since + LASTING_S <= min(now, record.left_out_until)
+            and now < record.left_out_until + REMEMBERED_S
+        ]
+
+
+class ByWork:
+    """All that a process knows of them."""
+
+    def __init__(self) -> None:
+        self.reads = Stragglers(0.01)  # of shards; to decode in its place costs less
+        self.writes = Stragglers(0.1)  # of shards; repair has to carry home what others take
+        self.pings = Stragglers(0.005, PROBED_PAUSE_S)  # less is the noise of a busy machine
+        self.syncs = Stragglers(0.01, PROBED_PAUSE_S)
+
+    def lasting(self, now: float) -> dict[NodeId, tuple[str, ...]]:
+        """With what each is slow. Of their syncs nodes tell themselves."""
+        found: dict[NodeId, tuple[str, ...]] = {}
+        for work, stragglers in (("reads", self.reads), ("writes", self.writes), ("pings", self.pings)):
+            for node in stragglers.lasting(now):
+                found[node] = (*found.get(node, ()), work)
+        return found

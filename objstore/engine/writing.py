@@ -18,7 +18,6 @@ from objstore.engine.convoys import Convoys
 from objstore.engine.exact import ExactReader
 from objstore.engine.peers import Peers
 from objstore.engine.scattering import BlobLabel, SegmentWriter
-from objstore.engine.stragglers import Stragglers
 from objstore.model import limits
 from objstore.model.cores import Starved, never_starved
 from objstore.model.ids import BlobId, NodeId
@@ -32,7 +31,6 @@ WIDE_BYTES = 64 * limits.MIB  # the writes of a process share so much for wider 
 CLIENT_S = 0.1  # a window that takes longer to come is of a slow client, for whom others need not wait
 FEW_SEGMENTS = 4  # see `Convoys`
 WAITING_TIMES = 4
-STRAGGLING_S = 0.1  # a node that delays writes by less keeps its shards: repair has to carry home what others take
 
 
 class BlobWriter:
@@ -43,7 +41,6 @@ class BlobWriter:
         self._convoys = Convoys(FEW_SEGMENTS, WAITING_TIMES, starved_s)
         self._discards: set[asyncio.Task[None]] = set()
         self._writing = 0  # segments
-        self._stragglers = Stragglers(STRAGGLING_S)
         self.diverted: dict[str, int] = {}  # by the name of a straggler: shards that others were given in its place
 
     @property
@@ -73,7 +70,7 @@ class BlobWriter:
             try:
                 with self._peers.admission.to_write(ref.segment_length(segment)) as ticket:
                     await ticket.borrow(CLIENT_S)
-                    writer = SegmentWriter(self._peers, ref, segment, codec, label, self._stragglers)
+                    writer = SegmentWriter(self._peers, ref, segment, codec, label)
                     for node in writer.relieved:
                         self._note_diverted(node)
                     absent += [(segment, shard) for shard in await self._store(body, writer, ticket, update)]

@@ -188,6 +188,7 @@ class GatewayLease(msgspec.Struct, frozen=True):
     unreached: tuple[str, ...] = ()  # names of nodes that do not answer this process, though they have a lease
     unreached_why: str = ""  # what becomes of a call to the first of them
     clock_ms: int = 0  # its clock minus the median of those of the nodes
+    slow: dict[str, tuple[str, ...]] = {}  # names of nodes that it has long gone round: in "reads", "writes", "pings"
 
 
 def who_died(known: Iterable[GatewayLease], alive: Iterable[GatewayLease]) -> list[GatewayLease]:

@@ -66,6 +66,7 @@ class Repairer:
         self._sender = sender
         self._free = free
         self._peers = Peers(directory, transport, clock)
+        self.slow_nodes = self._peers.slow_nodes
         self._registers = Registers(self._peers, clock, random)
         self._election = Election(coordinator, clock, REPAIR_LEADER_KEY, name, settings.election_ttl_s, gives_way)
         self._task: asyncio.Task[None] | None = None

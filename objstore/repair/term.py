@@ -125,7 +125,7 @@ class Term:
         ledger = Ledger()
         ledger.take_over(last)
         self._account = account = Account(clock, ledger, inventory, self._pace, self._orders)
-        rebuilder = Rebuilder(timed, office.peers.buffer_for)
+        rebuilder = Rebuilder(timed, office.peers.buffer_for, office.peers.stragglers.reads)
         self._dispatcher = Dispatcher(
             rebuilder, inventory, clock, office.random, settings, self._pace, account, self._silence
         )

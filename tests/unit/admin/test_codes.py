@@ -36,6 +36,7 @@ def with_clocks(*offsets_ms: int) -> Observation:
 
 MORE: dict[str, Observation] = {
     "CLOCK_SKEW": with_clocks(0, 0, 0, 5_001),
+    "NODE_SLOW": changed(gateways=(msgspec.structs.replace(HEALTHY.gateways[0], slow={lease(0).name: ("reads",)}),)),
     "FSYNC_SLOW": with_lease(sync_ms=1_001),
     "MAP_NEARFULL": with_lease(index_used_bytes=81, index_size_bytes=100),
     "WRITE_QUORUM_LOST": with_map(code=ErasureCode(8, 2)),

@@ -47,7 +47,7 @@ async def looking_out() -> AsyncIterator[tuple[Lookout, Nodes, LocalCoordinator]
     for name in NAMES:
         await store.put(NODES + name, encode_lease(NodeLease(NodeId(name), name, "z", name, 1, 0, 1, 0, "1")))
     directory, nodes = Directory(store, clock), Nodes(clock)
-    lookout = Lookout(directory, nodes, clock)  # type: ignore[arg-type]
+    lookout = Lookout(directory, nodes, clock, dict)  # type: ignore[arg-type]
     directory.start()
     looking = asyncio.create_task(lookout.run())
     yield lookout, nodes, store
@@ -59,7 +59,7 @@ async def looking_out() -> AsyncIterator[tuple[Lookout, Nodes, LocalCoordinator]
 def test_who_does_not_answer_for_a_while_and_a_clock_that_is_wrong_are_told() -> None:
     async def main() -> None:
         async with looking_out() as (lookout, nodes, _):
-            nothing = {"unreached": (), "unreached_why": "", "clock_ms": 0}
+            nothing = {"unreached": (), "unreached_why": "", "clock_ms": 0, "slow": {}}
             await asyncio.sleep(2 * LOOK_S)
             assert lookout.found() == nothing
 
@@ -68,7 +68,12 @@ def test_who_does_not_answer_for_a_while_and_a_clock_that_is_wrong_are_told() ->
             await asyncio.sleep(1.5 * AGAIN_S)
             assert lookout.found() == {**nothing, "clock_ms": -600_000}, "one look says nothing of n2"
             await asyncio.sleep(MISSED * AGAIN_S)
-            assert lookout.found() == {"unreached": ("n2",), "unreached_why": "n2: silence", "clock_ms": -600_000}
+            assert lookout.found() == {
+                **nothing,
+                "unreached": ("n2",),
+                "unreached_why": "n2: silence",
+                "clock_ms": -600_000,
+            }
 
             nodes.silent, nodes.ahead_ms = set(), dict.fromkeys(NAMES, 0)
             await asyncio.sleep(2 * AGAIN_S)

@@ -11,6 +11,7 @@ from objstore.engine import listing
 from objstore.engine.listing import _Asking
 from objstore.engine.pages import agreed_pages
 from objstore.engine.probes import Probes
+from objstore.engine.stragglers import ByWork
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import Space
 from objstore.wire.messages import RegScan, RegStale
@@ -27,7 +28,7 @@ class Fenced:
 
     def __init__(self, silent: set[NodeId]) -> None:
         self._silent = silent
-        self.probes = Probes(print, tuple)  # of nobody
+        self.probes = Probes(print, tuple, ByWork())  # of nobody
 
     def is_up(self, node: NodeId) -> bool:
         return True

@@ -14,6 +14,7 @@ from objstore.engine.known import Known
 from objstore.engine.pages import Range, Want, agreed_pages, first_asks
 from objstore.engine.peers import Peers
 from objstore.engine.probes import Probes
+from objstore.engine.stragglers import ByWork
 from objstore.model.errors import Unreachable
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import Space
@@ -66,7 +67,7 @@ class _Nodes:
         self.answers = answers
         self.asked: list[NodeId] = []
         self.read = 0  # pages told
-        self.probes = Probes(print, tuple)  # of nobody
+        self.probes = Probes(print, tuple, ByWork())  # of nobody
 
     def is_up(self, node: NodeId) -> bool:
         return True

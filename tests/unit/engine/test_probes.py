@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from objstore.engine.probes import PAUSE_S, PINGS_PER_S, Probes
+from objstore.engine.probes import PINGS_PER_S, Probes
+from objstore.engine.stragglers import PROBED_PAUSE_S, ByWork
 from objstore.model.ids import NodeId
 from objstore.node.sync_times import HUNG_S
 from objstore.register.quorum import sparing
@@ -124,7 +125,7 @@ class Nodes:
 
     def __init__(self, count: int, late_s: Callable[[float], float]) -> None:
         self.ids, self.late_s, self.pings = [NodeId(f"n{number}") for number in range(count)], late_s, 0
-        self.probes = Probes(self._send, lambda: self.ids)
+        self.probes = Probes(self._send, lambda: self.ids, ByWork())
 
     def _send(self, node: NodeId, request: object, payload: bytes, told: Callable[..., None]) -> None:
         loop, self.pings = asyncio.get_running_loop(), self.pings + 1
@@ -143,7 +144,7 @@ def test_a_node_that_runs_in_bursts_is_found_by_who_is_in_step_with_it_and_is_cl
         await nodes.complain(3, 0.05)
         assert nodes.probes.slow() == ["n0"]
         nodes.late_s = lambda now: 0.0
-        await nodes.complain(PAUSE_S / 3, 0.05)
+        await nodes.complain(PROBED_PAUSE_S / 3, 0.05)
         assert not nodes.probes.slow()
 
     run(main, 1)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 import pytest
@@ -13,8 +13,9 @@ from objstore.engine import rebuilding
 from objstore.engine.calls import Calls
 from objstore.engine.peers import Peers
 from objstore.engine.rebuilding import Job, Rebuilder
+from objstore.engine.stragglers import PAUSE_MAX_S, STRIKES, ByWork
 from objstore.engine.types import Moved, Placed, Trimmed
-from objstore.model.errors import Corrupt, NotFound, ObjstoreError, QuorumLost, StaleEpoch
+from objstore.model.errors import Corrupt, DeadlineExceeded, NotFound, ObjstoreError, QuorumLost, StaleEpoch
 from objstore.model.ids import NodeId
 from objstore.model.manifest import BlobRef
 from objstore.node import fragments
@@ -41,6 +42,7 @@ class Tampered:
         self.is_up = peers.is_up
         self.tamper: Tamper = lambda node, request, data: data
         self.seen: list[tuple[NodeId, m.Request]] = []
+        self.delays_s: dict[NodeId, float] = {}  # of reads
         self.trips = 0  # calls that had to follow each other
 
     async def call(
@@ -48,6 +50,10 @@ class Tampered:
     ) -> tuple[m.Reply, bytes | memoryview]:
         self.seen.append((node, request))
         trip = self.trips + 1
+        if isinstance(request, m.FragRead) and node in self.delays_s:
+            await asyncio.sleep(min(self.delays_s[node], timeout_s))
+            if self.delays_s[node] > timeout_s:
+                raise DeadlineExceeded("late")
         reply, data = await self._peers.call(node, request, payload, timeout_s=timeout_s)
         self.trips = max(self.trips, trip)
         return reply, self.tamper(node, request, bytes(data))
@@ -60,7 +66,7 @@ class Bench:
         self.sim = sim
         self.calls = Tampered(sim.engines[0].peers)
         self.spent = 0
-        self.executor = Rebuilder(self.calls, dirty)
+        self.executor = Rebuilder(self.calls, dirty, ByWork().reads)
 
     @asynccontextmanager
     async def slot(self, size: int) -> AsyncIterator[None]:
@@ -90,6 +96,17 @@ class Bench:
 
     async def delete(self, node: NodeId, shard: int) -> None:
         await self.calls._peers.call(node, m.FragDelete(self.partition, self.fragment(shard)))
+
+    async def read_for(self, job: Job) -> set[int]:
+        """The shards that were read to make shard 1 elsewhere, where it is as at home, and is removed again."""
+        self.calls.seen.clear()
+        await self.executor.run(job)
+        assert await self.envelope(self.other, 1) == await self.envelope(self.owners[1], 1)
+        await self.delete(self.other, 1)
+        return {self.owners.index(node) for node, request in self.calls.seen if isinstance(request, m.FragRead)}
+
+    def moving(self, *without: int) -> Job:
+        return self.job(*without, move=(Moved(1, self.owners[1], self.other),))
 
     def job(self, *without: int, rebuild: tuple[Placed, ...] = (), move: tuple[Moved, ...] = ()) -> Job:
         holders = {shard: (node,) for shard, node in enumerate(self.owners) if shard not in without}
@@ -293,7 +310,10 @@ def test_a_trim_that_was_sent_under_an_older_layout_spares_what_has_become_the_l
             paused, go_on = asyncio.Event(), asyncio.Event()
             late = asyncio.ensure_future(
                 trimming(
-                    Rebuilder(Late(bench.calls, paused, go_on), dirty), bench.job(), Trimmed(4, home, bench.other), 7
+                    Rebuilder(Late(bench.calls, paused, go_on), dirty, ByWork().reads),
+                    bench.job(),
+                    Trimmed(4, home, bench.other),
+                    7,
                 )
             )
             await paused.wait()
@@ -312,3 +332,55 @@ def test_a_trim_that_was_sent_under_an_older_layout_spares_what_has_become_the_l
                 await bench.envelope(bench.other, 4)
 
     run(main, 37)
+
+
+def with_bench(case: Callable[[Bench], Awaitable[None]]) -> None:
+    async def main() -> None:
+        async with MappedCluster(31) as sim:
+            bench = Bench(sim)
+            await bench.put(300_001)
+            await case(bench)
+
+    run(main, 31)
+
+
+def test_a_straggler_is_read_from_only_where_it_is_needed() -> None:
+    async def case(bench: Bench) -> None:
+        bench.calls.delays_s[bench.owners[0]] = 1.0
+        places = (Placed(1, bench.other),)
+        read = [await bench.read_for(bench.job(1, rebuild=places)) for _ in range(STRIKES + 1)]
+        assert read == [{0, 2, 3, 4}] * STRIKES + [{2, 3, 4, 5}]
+        assert await bench.read_for(bench.job(1, 5, rebuild=places)) == {0, 2, 3, 4}
+
+    with_bench(case)
+
+
+def test_what_leaves_a_straggler_is_made_from_others_and_copied_again_when_it_is_quick() -> None:
+    async def case(bench: Bench) -> None:
+        bench.calls.delays_s[bench.owners[1]] = 1.0
+        read = [await bench.read_for(bench.moving()) for _ in range(STRIKES + 1)]
+        assert read == [{1}] + [{0, 1, 2, 3}] * (STRIKES - 1) + [{0, 2, 3, 4}]
+        assert await bench.read_for(bench.moving(4, 5)) == {1}, "too few others"
+        bench.calls.delays_s.clear()
+        await asyncio.sleep(PAUSE_MAX_S)
+        assert [await bench.read_for(bench.moving()) for _ in range(STRIKES + 1)][-1] == {1}
+
+    with_bench(case)
+
+
+def test_copies_stay_copies_where_all_reads_are_slow() -> None:
+    async def case(bench: Bench) -> None:
+        bench.calls.delays_s = dict.fromkeys(bench.owners, 1.0)
+        assert [len(await bench.read_for(bench.moving())) for _ in range(9)] == [1, 4] + [1] * 7
+
+    with_bench(case)
+
+
+def test_a_shard_that_its_node_never_reads_in_time_is_moved_at_the_second_attempt() -> None:
+    async def case(bench: Bench) -> None:
+        bench.calls.delays_s[bench.owners[1]] = 999.0
+        with pytest.raises(QuorumLost):
+            await bench.executor.run(bench.moving())
+        assert await bench.read_for(bench.moving()) == {0, 1, 2, 3, 4}
+
+    with_bench(case)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from objstore.engine.stragglers import PAUSE_MAX_S, STRIKES, Stragglers
+from objstore.engine.stragglers import LASTING_S, PAUSE_MAX_S, REMEMBERED_S, STRIKES, Stragglers
 from objstore.model.errors import Overloaded
 from objstore.model.ids import NodeId
 from objstore.node.service import _Handler
@@ -63,6 +63,18 @@ def test_it_is_tried_again_and_one_strike_is_enough_though_the_first_in_its_queu
         stragglers.compare(EVEN, 27, 27.1)
     stragglers.compare(took(99, 1, 1, 1), 27, 126)
     assert stragglers.left_out(125 + PAUSE_MAX_S) and not stragglers.left_out(126 + PAUSE_MAX_S)
+
+
+def test_only_who_stays_slow_is_worth_a_word_and_not_for_ever() -> None:
+    stragglers, told = Stragglers(0.1), []
+    for second in (*range(STRIKES), *range(100, 120)):  # a hiccup; much later for good
+        stragglers.compare(took(0.2, 0, 0), second, second + 0.2)
+        told += [second] * len(stragglers.lasting(second + 0.5))
+    assert told == list(range(100 + int(LASTING_S), 120))
+    assert stragglers.lasting(120 + REMEMBERED_S) and not stragglers.lasting(125 + REMEMBERED_S)
+    for second in range(124, 124 + STRIKES):
+        stragglers.compare(EVEN, second, second + 0.1)
+    assert not stragglers.lasting(130)
 
 
 class Rig:
@@ -124,8 +136,11 @@ def test_writes_go_round_a_straggler_until_it_is_quick_again(size: int) -> None:
         later = [await rig.put() for _ in range(4)]
         assert all(took_s < rig.delay_s / 2 and rig.slow not in found for took_s, found, _ in later)
         assert rig.engine.diverted == {rig.machine.name: sum(not is_at_home for _, _, is_at_home in later)}
+        await asyncio.sleep(LASTING_S)
+        assert rig.engine.peers.slow_nodes() == {rig.machine.name: ("writes",)}
         rig.delay_s = 0.0
         await asyncio.sleep(PAUSE_MAX_S)
+        assert not rig.engine.peers.slow_nodes()
         assert all([(await rig.put())[2] for _ in range(3)])
 
     with_rig(case, size, nodes=8)

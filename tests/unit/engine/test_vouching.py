@@ -12,6 +12,7 @@ import pytest
 
 from objstore.engine.peers import Peers
 from objstore.engine.probes import Probes
+from objstore.engine.stragglers import ByWork
 from objstore.engine.vouching import BEHIND_MAX, TRUSTED_S, Vouching
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
@@ -33,7 +34,7 @@ class Acceptors:
         self.changed = {node: Changed(number) for number, node in enumerate((A, B, C, D), start=1)}
         self.asked: list[NodeId] = []
         self.slow: set[NodeId] = set()
-        self.probes = Probes(self.send, tuple)  # of nobody
+        self.probes = Probes(self.send, tuple, ByWork())  # of nobody
         self.answers: list[Callable[[], None]] = []
 
     def send(self, node: NodeId, request: RegChanges, payload: bytes, told: Callable[..., None]) -> None:

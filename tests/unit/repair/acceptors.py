@@ -15,6 +15,7 @@ from objstore.engine.admission import Admission
 from objstore.engine.peers import ToldBy
 from objstore.engine.probes import Probes
 from objstore.engine.registers import Registers
+from objstore.engine.stragglers import ByWork
 from objstore.model.clock import ZERO, Ballot
 from objstore.model.cluster import ClusterMap, ErasureCode, Layout, Node, View, decode_map, encode_map
 from objstore.model.errors import DeadlineExceeded, InsufficientStorage, InvalidRequest, Unreachable
@@ -282,7 +283,7 @@ class Proposers:
         self.call = acceptors.call
         self.is_up = acceptors.is_up
         self.admission = Admission()
-        self.probes = Probes(self.send, tuple)
+        self.probes = Probes(self.send, tuple, ByWork())
 
     def are_up(self, nodes: tuple[NodeId, ...]) -> tuple[bool, ...]:
         return tuple(self.is_up(node) for node in nodes)
