@@ -18,17 +18,19 @@ import sys
 import sysconfig
 import tempfile
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from pathlib import Path
 
-from bench.choices import WARMUP_S, in_turn
 from bench.figures import Figure, parser, show
-from objstore.bench.model import Phase
+from bench.servers import Server, checked, in_turn, objstore, quiet, sessions
+from objstore.bench.model import WRITES, Phase
 from objstore.bench.processes import usage, with_children
 from objstore.config.kinds import parse_size
-from objstore.testing.cluster import LocalCluster
+from objstore.local.launch import Options
 
+KINDS = {"gateway": "gateway", "nodes": "node", "repairer": "repairer"}  # and their roles
+WARMUP_S = 0.5
 RATE = 100  # looks per second
 LEAST = 0.02  # a part below this share of its process is named together with the others
 _RESTING = re.compile(r"\b_work \(objstore/adapters/loop\.py:\d+\)$")  # a thread without work, which each look wakes
@@ -76,17 +78,20 @@ def shares(kind: str, found: Counter[str], cpu_us: float) -> list[Figure]:
     ]
 
 
-def measure(cluster: LocalCluster, phase: Phase, *, functions: bool) -> list[Figure]:
-    kinds: Mapping[str, Sequence[str]] = {"gateway": ["g1"], "nodes": cluster.node_names, "repairer": ["r1"]}
-    pids = {kind: with_children(cluster.member(name).pid for name in names) for kind, names in kinds.items()}
-    asyncio.run(in_turn({"": cluster}, [phase], 1))  # what only the first requests do, and what reads will find
-    with ExitStack() as stack:
+async def measure(server: Server, phase: Phase, *, functions: bool) -> list[Figure]:
+    assert server.cluster is not None
+    members = server.cluster.folder.running().members
+    pids = {kind: with_children(one.pid for one in members if one.role == role) for kind, role in KINDS.items()}
+    async with sessions([server]) as (session,), AsyncExitStack() as stack:
+        await in_turn([(session, phase)], 1)  # what only the first requests do
+        if phase.operation not in WRITES:
+            await session.fill(phase, quiet)  # again, where all was deleted
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="objstore-bench-")))
         looking = {
             kind: stack.enter_context(_record(pids[kind][0], folder / kind, phase)) for kind in ("gateway", "nodes")
         }
         before = {kind: usage(of).cpu_s for kind, of in pids.items()}
-        ((measured,),) = asyncio.run(in_turn({"": cluster}, [phase], 1)).values()
+        measured = checked(session, await session.measure(phase, quiet))
         took = {kind: usage(of).cpu_s - before[kind] for kind, of in pids.items()}
         for kind, process in looking.items():
             _, problem = process.communicate()
@@ -119,9 +124,8 @@ def main(words: Sequence[str] | None = None) -> int:
     arguments = found.parse_args(words)
     spy()
     phase = Phase(arguments.operation, arguments.size, arguments.concurrency, arguments.seconds, WARMUP_S)
-    with LocalCluster(nodes=arguments.nodes, ec=arguments.ec) as cluster:
-        cluster.wait_healthy(60)
-        figures = measure(cluster, phase, functions=arguments.functions)
+    with objstore(options=Options(nodes=arguments.nodes, code=arguments.ec, port=0)) as server:
+        figures = asyncio.run(measure(server, phase, functions=arguments.functions))
     show(
         f"one {phase.operation} of {phase.size} bytes, {phase.connections} connections", figures, as_json=arguments.json
     )

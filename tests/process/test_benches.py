@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
-from bench import network, rivals, scale, targets
+from bench import choices, idle, network, profile, repair, rivals, scale, targets
 from tests.process.machine import own_network
 
 SHORT = ["--seconds", "1", "--rounds", "1"]
@@ -53,6 +55,26 @@ def test_a_narrow_link_is_measured_beside_what_it_carries(capsys: pytest.Capture
     figures = json.loads(capsys.readouterr().out)["figures"]
     assert [(one["what"][:3], round(one["of"])) for one in figures] == [("get", 120), ("put", 80)]
     assert all(one["value"] > 0 for one in figures)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("bench", "words"),
+    [
+        (choices, ["inline", "--size", "4KiB", *SHORT]),
+        (idle, ["--seconds", "1"]),
+        (profile, ["put", "--seconds", "2"]),
+        (repair, ["--size", "1MiB", "--total", "64MiB"]),
+    ],
+    ids=["choices", "idle", "profile", "repair"],
+)
+def test_the_other_benches_of_clusters_have_figures(
+    bench: ModuleType, words: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    if bench is profile and os.geteuid() != 0:
+        pytest.skip("only root may look at other processes")
+    assert bench.main([*words, "--json"]) == 0
+    assert sum(one["value"] > 0 for one in json.loads(capsys.readouterr().out)["figures"]) >= 2
 
 
 def test_a_rival_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
