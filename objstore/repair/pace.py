@@ -5,9 +5,10 @@ how long nodes take to answer. One per term; jobs get a `Work` each.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+import heapq
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from itertools import count
 from math import inf
 
 from objstore.engine.calls import Calls
@@ -24,6 +25,7 @@ BURST_S = 0.25  # over which the budget is averaged
 UNLIMITED = 1e9
 OPERATION_S = 5  # of the budget, at most, are read by one operation
 PAUSE_MAX_S = 60.0  # within a job, as a node drops a stream that is silent for long; the next ones wait for the rest
+PASSED_S = 5.0  # a job that waits may be more urgent, or have a stream open
 STUCK_S = 0.5  # an operation that takes longer may wait for a node that hangs: small ones pass it
 SMALL_WINDOW_BYTES = MIB
 WHOLE_BYTES = SMALL_WINDOW_BYTES // 4  # written: an operation that counts as one among clients; smaller ones as less
@@ -42,7 +44,8 @@ class Pace:
         self._in_flight = 0.0  # weight of the operations
         self.began: dict[Work, float] = {}  # ... and since when each goes on, the oldest first
         self._most_in_flight = 0.0  # since the last step
-        self._waiting: deque[tuple[float, asyncio.Future[None]]] = deque()
+        self._waiting: list[tuple[float, int, float, asyncio.Future[None]]] = []  # a heap: since, number, weight
+        self._numbers = count()
 
     # --- what is told ---
 
@@ -115,12 +118,19 @@ class Pace:
 
     # --- operations ---
 
-    async def enter(self, size: int) -> float:
-        """Wait until an operation that writes so many bytes may begin; returns its weight."""
-        weight = self._weight(size)
+    async def enter(self, size: int, since: float = inf, written: int = 0) -> float:
+        """Wait until an operation that writes so many bytes may begin; returns its weight.
+
+        The job that began first (`since`, monotonic seconds) goes first: if they took turns all would end together, and
+        clients would wait for a disk that has all their syncs to do. But none is passed for longer than PASSED_S.
+
+        The one that ends a job has no size; but clients notice that it syncs and reads all that was `written`."""
+        weight = self._weight(size or written * self._gives_way)
         if self._waiting or not self._has_room(weight):
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.append((weight, turn))
+            now = self._clock.monotonic()
+            heapq.heappush(self._waiting, (min(max(since, now - PASSED_S), now), next(self._numbers), weight, turn))
+            self._let_in()
             try:
                 await turn
             except asyncio.CancelledError:
@@ -152,8 +162,8 @@ class Pace:
         self._most_in_flight = max(self._most_in_flight, self._in_flight)
 
     def _let_in(self) -> None:
-        while self._waiting and self._has_room(self._waiting[0][0]):
-            weight, turn = self._waiting.popleft()
+        while self._waiting and self._has_room(self._waiting[0][2]):
+            *_, weight, turn = heapq.heappop(self._waiting)
             if not turn.done():
                 self._take(weight)
                 turn.set_result(None)
@@ -163,6 +173,7 @@ class Work:
     """One job: how long it has held the machines, and how much of it is written."""
 
     def __init__(self, pace: Pace, clock: Clock, on_written: Callable[[int], None]) -> None:
+        self._since = clock.monotonic()
         self.held_s = 0.0
         self.written = 0
         self._pace = pace
@@ -173,7 +184,7 @@ class Work:
     async def slot(self, size: int) -> AsyncIterator[None]:
         if size:
             await self._pace.pay(size, PAUSE_MAX_S)
-        weight = await self._pace.enter(size)
+        weight = await self._pace.enter(size, self._since, self.written)
         self._pace.began[self] = self._clock.monotonic()
         try:
             yield
@@ -213,9 +224,9 @@ class Timed:
         return reply, data
 
 
-def _size(count: float) -> str:
+def _size(size: float) -> str:
     for unit in ("B", "KiB", "MiB"):
-        if count < 1024:
-            return f"{count:.4g} {unit}"
-        count /= 1024
-    return f"{count:.4g} GiB"
+        if size < 1024:
+            return f"{size:.4g} {unit}"
+        size /= 1024
+    return f"{size:.4g} GiB"

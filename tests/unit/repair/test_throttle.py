@@ -6,6 +6,7 @@ import asyncio
 import heapq
 import random
 from itertools import pairwise
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -14,7 +15,7 @@ from objstore.engine.rebuilding import WINDOW_BYTES
 from objstore.model.ids import NodeId
 from objstore.model.limits import KIB, MIB
 from objstore.node.streams import IDLE_S
-from objstore.repair.pace import SMALL_WINDOW_BYTES, WHOLE_BYTES, Pace
+from objstore.repair.pace import PASSED_S, SMALL_WINDOW_BYTES, STUCK_S, WHOLE_BYTES, Pace
 from objstore.repair.throttle import FLOOR, OPEN_FLOOR, WEIGHT_MIN, WINDOW_MAX, WINDOW_START, Throttle
 from objstore.wire.messages import NodeStats, NodeStatsReply
 from tests.sim.loop import run
@@ -171,6 +172,40 @@ def test_operations_wait_for_their_turn_and_cancelled_ones_leave_no_gap() -> Non
         assert (await _operations(pace, 8, MIB, 1.0))[1] == 4
         free = Pace(StillClock(), "unlimited")
         assert (await _operations(free, 50, 0, 1.0)) == (1.0, 50)
+
+    run(main, 5)
+
+
+@pytest.mark.parametrize("each_s", [0.01, 1.0])
+def test_jobs_that_wait_for_one_slot_do_not_end_together_and_none_waits_for_long(each_s: float) -> None:
+    async def main() -> None:
+        now = asyncio.get_running_loop().time
+        pace, waits = Pace(Mock(monotonic=now), "auto"), []
+        pace._throttle.window = 1.0
+
+        async def job(number: int) -> float:
+            await asyncio.sleep(number / 1000)
+            work = pace.work(lambda written: None)
+            for _ in range(16):
+                began = now()
+                async with work.slot(MIB):
+                    waits.append(now() - began)
+                    await asyncio.sleep(each_s)
+            return now()
+
+        ends = await asyncio.gather(*map(job, range(8)))
+        assert max(waits) < PASSED_S + 8 * each_s
+        assert ends[-1] - ends[0] > 64 * each_s or each_s > STUCK_S
+
+    run(main, 5)
+
+
+@pytest.mark.parametrize(("has_clients", "weight"), [(False, WEIGHT_MIN), (True, 1.0)])
+def test_the_end_of_a_large_job_counts_as_large_beside_clients(has_clients: bool, weight: float) -> None:
+    async def main() -> None:
+        pace = Pace(StillClock(), "auto")
+        pace._throttle.among_clients = has_clients
+        assert await pace.enter(0, written=MIB) == weight
 
     run(main, 5)
 
