@@ -157,22 +157,22 @@ class Rebuilder:
         return delete
 
     async def _move(self, job: Job, moved: Moved, slot: Slot, window_bytes: int) -> list[Stored]:
-        node, own = moved.source, [(moved.shard, moved.source)]
+        node, own, places = moved.source, [(moved.shard, moved.source)], [Placed(moved.shard, moved.target)]
         others = {shard: nodes for shard, nodes in job.holders.items() if shard != moved.shard}
         able = sum(any(map(self._calls.is_up, nodes)) for nodes in others.values())
         if node in self._stragglers.suspects and able >= job.blob.k:
             source = self._source(job, own + _sources(others), job.blob.k)
-        else:
-            source = self._source(job, own, 1)
+            try:
+                return await self._store(job, source, places, slot, window_bytes)
+            except QuorumLost:
+                if own[0] not in source.in_order():  # else it was the others that failed
+                    raise
+        source = self._source(job, own, 1)
         try:
-            return await self._store(job, source, [Placed(moved.shard, moved.target)], slot, window_bytes)
+            return await self._store(job, source, places, slot, window_bytes)
         finally:
             now = asyncio.get_running_loop().time()
-            if (
-                source.need == 1
-                and source.slowest_s > DOUBT_S
-                and now > self._doubted_at.get(node, -inf) + DOUBT_AGAIN_S
-            ):
+            if source.slowest_s > DOUBT_S and now > self._doubted_at.get(node, -inf) + DOUBT_AGAIN_S:
                 self._doubted_at[node] = now
                 self._stragglers.doubt(node, now)
 

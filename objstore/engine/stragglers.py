@@ -77,8 +77,7 @@ class Stragglers:
         return [
             node
             for node, record in self._records.items()
-            if record.left_out_since + LASTING_S <= min(now, record.left_out_until)
-            and now < record.left_out_until + REMEMBERED_S
+            if record.left_out_since + LASTING_S <= record.struck_at and now < record.left_out_until + REMEMBERED_S
         ]
 
 

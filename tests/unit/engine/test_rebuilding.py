@@ -361,6 +361,8 @@ def test_what_leaves_a_straggler_is_made_from_others_and_copied_again_when_it_is
         read = [await bench.read_for(bench.moving()) for _ in range(STRIKES + 1)]
         assert read == [{1}] + [{0, 1, 2, 3}] * (STRIKES - 1) + [{0, 2, 3, 4}]
         assert await bench.read_for(bench.moving(4, 5)) == {1}, "too few others"
+        bench.calls.delays_s |= dict.fromkeys(bench.owners[3:], 999.0)
+        assert await bench.read_for(bench.moving()) == set(range(6)), "too few of them answer"
         bench.calls.delays_s.clear()
         await asyncio.sleep(PAUSE_MAX_S)
         assert [await bench.read_for(bench.moving()) for _ in range(STRIKES + 1)][-1] == {1}

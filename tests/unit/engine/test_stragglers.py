@@ -137,6 +137,10 @@ def test_writes_go_round_a_straggler_until_it_is_quick_again(size: int) -> None:
         assert all(took_s < rig.delay_s / 2 and rig.slow not in found for took_s, found, _ in later)
         assert rig.engine.diverted == {rig.machine.name: sum(not is_at_home for _, _, is_at_home in later)}
         await asyncio.sleep(LASTING_S)
+        assert not rig.engine.peers.slow_nodes(), "it may have been a hiccup"
+        await asyncio.sleep(15)
+        while rig.slow not in (await rig.put())[1]:
+            pass
         assert rig.engine.peers.slow_nodes() == {rig.machine.name: ("writes",)}
         rig.delay_s = 0.0
         await asyncio.sleep(PAUSE_MAX_S)
