@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from math import inf
 from types import MappingProxyType
 
 import msgspec
@@ -50,6 +51,8 @@ class Directory:
         self._nodes: dict[NodeId, NodeLease] = {}
         self.nodes: Mapping[NodeId, NodeLease] = MappingProxyType(self._nodes)  # that live, as far as known
         self.full: frozenset[NodeId] = frozenset()  # of these, who takes no new data
+        self._began = clock.monotonic()
+        self._lost_at: dict[NodeId, float] = {}  # when its lease was last found to have ended
         self._amnesty_until = 0.0
         self._forgiven = False  # `nodes` has some without a lease
         self._seen: dict[str, int] = {}  # prefix -> revision of the store at the newest read
@@ -67,6 +70,10 @@ class Directory:
     def lease(self, node: NodeId) -> NodeLease | None:
         """None: as far as known it does not live."""
         return self._nodes.get(node)
+
+    def lost_at(self, node: NodeId) -> float:
+        """Since when it is known to have no lease, in monotonic seconds; inf while it has one, or nobody can say."""
+        return inf if node in self._nodes or NODES not in self._seen else self._lost_at.get(node, self._began)
 
     @property
     def seen(self) -> tuple[int, ...] | None:
@@ -245,6 +252,8 @@ class Directory:
         self._forgiven = bool(gone) and self._clock.monotonic() < self._amnesty_until
         if self._forgiven:
             found.update((node, self._nodes[node]) for node in gone)
+        else:
+            self._lost_at.update(dict.fromkeys(gone, self._clock.monotonic()))
         joined_or_left = found.keys() != self._nodes.keys()
         moved = any(lease.address != self._nodes[node].address for node, lease in found.items() if node in self._nodes)
         self._nodes = found

@@ -33,6 +33,7 @@ USUAL_MAX_S = 2.0  # but no longer than this
 READ_TIMEOUT_S = 4.0
 LOCATE_TIMEOUT_S = 2.0
 LOOKS_MAX = 7  # times everybody is asked where the shards of a segment are, before it counts as unreadable
+LOOKS_HOPELESS = 2  # ... where too many of them are on nodes that are gone
 LOOK_AGAIN_S = 0.2  # pause before the second look, twice that before the third: 4.2 s in all
 INLINE_DECODE_BYTES_MAX = 64 * limits.KIB  # below this a thread costs more than the decoding
 
@@ -118,7 +119,7 @@ class SegmentSource:
                 if asking.has_enough or not (late or asking.is_degraded or not pending):
                     continue
                 short = asking.launch_spares(k - len(got) - (0 if late else len(pending)))
-                if short > 0 and looks < LOOKS_MAX and loop.time() < deadline:
+                if short > 0 and looks < self._looks_max() and loop.time() < deadline:
                     # shards are not where they should be, or are on the move: ask everybody, then again
                     if not self.in_trouble.done():
                         self.in_trouble.set_result(None)
@@ -134,6 +135,11 @@ class SegmentSource:
         finally:
             asking.close()
         return got
+
+    def _looks_max(self) -> int:
+        is_gone = self._peers.is_gone
+        hoped = [shard for shard, nodes in self._holders.items() if not all(map(is_gone, nodes))]
+        return LOOKS_MAX if len(hoped) >= self.ref.k else LOOKS_HOPELESS
 
     def _quickest(self, wanted: Sequence[int], now: float) -> Sequence[int]:
         """Those, or where k are needed anyway, parity in place of such as would be later by more than HEDGE_S."""

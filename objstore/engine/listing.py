@@ -212,7 +212,9 @@ class _PartitionScan:
             pages = await ask.run(deadline)
             if pages is not None:
                 return view.sets, pages
-            if loop.time() + LOST_PAUSE_S >= deadline:
+            left_s = deadline - loop.time()
+            tried_s = 0.0 if ask.stale else limits.OPERATION_TIMEOUT_S - left_s
+            if left_s <= LOST_PAUSE_S or self._peers.is_hopeless(view.sets, tried_s):
                 raise QuorumLost(f"no majority of the replicas of metadata partition {self.partition} answers a scan")
             if ask.stale:
                 with contextlib.suppress(TimeoutError):

@@ -2,7 +2,12 @@
 
 Two sources are joined: a lease in the coordinator says that a node lives, a failed call says that it does not
 answer us. The second matters while a lease has not run out yet and while the coordinator is away.
-Nothing here decides correctness; it only orders whom to ask first.
+Nothing here decides correctness; it only orders whom to ask first, and says for whom it is of no use to wait.
+
+A node is *gone* when it has had no lease for GONE_S, and was asked in vain for as long. Each step of a request has
+patience of its own, to ride out a restart. But patience with those who are gone is used up for all: else a request that
+stood in line would wait twice, and the few keys without a quorum would keep all connections of a client from the rest.
+They are still asked, briefly, and by one ping at a time that may take long: any answer brings them back.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import TypeAlias
 
 from objstore.cluster.directory import Directory
@@ -31,7 +37,18 @@ from objstore.model.errors import (
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
 from objstore.ports import Buffer, Clock, Transport
-from objstore.wire.messages import MapFound, MapRead, Named, Reply, Request, answer_bytes, encode_message, is_sealed
+from objstore.register.quorum import Sets, has_majority, members
+from objstore.wire.messages import (
+    MapFound,
+    MapRead,
+    Named,
+    Ping,
+    Reply,
+    Request,
+    answer_bytes,
+    encode_message,
+    is_sealed,
+)
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +56,8 @@ SUSPECT_S = 0.5  # after a failed call a node is asked last for this long, doubl
 SUSPECT_MAX_S = 4.0
 REFRESH_S = 1.0  # how long is waited for a later map at a time
 REFRESH_NODES = 3  # asked at a time
+GONE_S = 2.5  # with the time of a lease and a last try that is within OPERATION_TIMEOUT_S
+LAST_TRY_S = 0.5  # that a call to who is gone still gets, and a step that needs him
 
 
 ToldBy: TypeAlias = Callable[[NodeId, Reply | ObjstoreError, bytes | memoryview], None]
@@ -49,6 +68,7 @@ ToldBy: TypeAlias = Callable[[NodeId, Reply | ObjstoreError, bytes | memoryview]
 class _Health:
     pause_s: float = SUSPECT_S / 2
     suspect_until: float = 0.0
+    silent_since: float = inf  # when the first call was made that it has not answered
 
 
 class Peers:
@@ -64,6 +84,7 @@ class Peers:
         self._health: dict[NodeId, _Health] = {}
         self._addresses: dict[NodeId, str] = {}
         self._unlisted: set[NodeId] = set()  # have no lease, and answered the last call all the same
+        self._pinged: set[NodeId] = set()  # who are gone, and may yet answer
         self._refreshing: asyncio.Task[None] | None = None
         self._asked = 0  # nodes, for the map
         self.told_map: set[NodeId] = set()  # nodes that have said which map they remember
@@ -138,10 +159,12 @@ class Peers:
     ) -> tuple[Reply, bytes | memoryview]:
         """One request to one node. Errors as Transport.call; they are remembered for `is_up`."""
         address = self._address_of(node)
+        if node not in self.directory.nodes:
+            timeout_s = self._shortened(node, timeout_s)
         try:
             answer = await self._transport.call(address, self._named(node, request), payload, timeout_s=timeout_s)
         except ObjstoreError as error:
-            self._failed(node, error)
+            self._failed(node, error, timeout_s)
             raise
         self._answered(node)
         return answer
@@ -161,16 +184,20 @@ class Peers:
         except Unreachable as error:
             asyncio.get_running_loop().call_soon(told, node, error, b"")
             return
-        heard = partial(self._heard, node, told)
+        if node not in self.directory.nodes:
+            timeout_s = self._shortened(node, timeout_s)
+        heard = partial(self._heard, node, timeout_s, told)
         self._transport.send(address, self._named(node, request), payload, timeout_s=timeout_s, told=heard)
 
     def buffer_for(self, node: NodeId | None, length: int, offset: int) -> memoryview:
         """As Transport.buffer_for; any node, or none, may get it in the end."""
         return self._transport.buffer_for(self._addresses.get(node, "") if node else "", length, offset)
 
-    def _heard(self, node: NodeId, told: ToldBy, reply: Reply | ObjstoreError, data: bytes | memoryview) -> None:
+    def _heard(
+        self, node: NodeId, timeout_s: float, told: ToldBy, reply: Reply | ObjstoreError, data: bytes | memoryview
+    ) -> None:
         if isinstance(reply, ObjstoreError):
-            self._failed(node, reply)
+            self._failed(node, reply, timeout_s)
         elif self._health or node not in self.directory.nodes:
             self._answered(node)
         told(node, reply, data)
@@ -192,14 +219,21 @@ class Peers:
             raise Unreachable(f"node {node} has never been seen by this process")
         return address
 
-    def _failed(self, node: NodeId, error: ObjstoreError) -> None:
+    def _failed(self, node: NodeId, error: ObjstoreError, timeout_s: float) -> None:
         if isinstance(error, Unreachable | DeadlineExceeded):
             health = self._health.setdefault(node, _Health())
             health.pause_s = min(health.pause_s * 2, SUSPECT_MAX_S)
             health.suspect_until = self._clock.monotonic() + health.pause_s
+            waited_s = timeout_s if isinstance(error, DeadlineExceeded) and node not in self._unlisted else 0.0
+            health.silent_since = min(health.silent_since, self._clock.monotonic() - waited_s)
             self._unlisted.discard(node)
             self._look_again()
-        elif isinstance(error, StaleEpoch):
+            if waited_s and self.is_gone(node):
+                self._ping(node)
+            return
+        if node in self._health:
+            self._health[node].silent_since = inf
+        if isinstance(error, StaleEpoch):
             self._begin_refresh()  # nobody waits for it: what was asked of this node others can do
 
     def _answered(self, node: NodeId) -> None:
@@ -232,6 +266,39 @@ class Peers:
     def _just_failed(self, node: NodeId) -> bool:
         health = self._health.get(node)
         return health is not None and self._clock.monotonic() < health.suspect_until
+
+    def is_gone(self, node: NodeId) -> bool:
+        return self._gone_at(node) <= self._clock.monotonic()
+
+    def is_hopeless(self, sets: Sets, tried_s: float) -> bool:
+        """Of a step that needs a majority of each of these, and has asked all in vain for so long."""
+        left = [node for node in members(sets) if not self.is_gone(node)]
+        return tried_s >= LAST_TRY_S and not all(has_majority(one, left) for one in sets)
+
+    def _gone_at(self, node: NodeId) -> float:
+        health = self._health.get(node)
+        return inf if health is None else max(self.directory.lost_at(node), health.silent_since) + GONE_S
+
+    def _shortened(self, node: NodeId, timeout_s: float) -> float:
+        """Of a call to one without a lease: it ends when he is gone."""
+        if node in self._unlisted:
+            return timeout_s
+        health, now = self._health.setdefault(node, _Health()), self._clock.monotonic()
+        health.silent_since = min(health.silent_since, now)
+        return min(timeout_s, max(LAST_TRY_S, self._gone_at(node) - now))
+
+    def _ping(self, node: NodeId) -> None:
+        """On a machine out of breath a lease ends before its holder does, and no answer comes in LAST_TRY_S."""
+
+        def told(reply: Reply | ObjstoreError, data: bytes | memoryview) -> None:
+            self._pinged.remove(node)
+            if not isinstance(reply, ObjstoreError):
+                self._answered(node)
+
+        if node not in self._pinged and not self._closed:
+            self._pinged.add(node)
+            ping = self._named(node, Ping())
+            self._transport.send(self._addresses[node], ping, b"", timeout_s=limits.RPC_TIMEOUT_S, told=told)
 
     def are_up(self, nodes: tuple[NodeId, ...]) -> tuple[bool, ...]:
         """`is_up` of each."""

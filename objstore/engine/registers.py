@@ -417,7 +417,7 @@ class Registers:
         return Target(key.pack(), partition, view.tag, view.sets)
 
     async def _pause(self, why: Retry, attempt: int, deadline: float, key: RegisterKey, topology: Topology) -> None:
-        """Wait before another attempt than that under `topology`, or raise when the deadline is too near."""
+        """Wait before another attempt than that under `topology`; raise near the deadline, or with too many gone."""
         pause = LOST_PAUSE_S
         if why is Retry.STALE:
             with contextlib.suppress(TimeoutError):
@@ -426,7 +426,9 @@ class Registers:
             pause = min(BACKOFF_S * 2**attempt, LOST_PAUSE_S)  # there may be no later map to be had for a while
         elif why is Retry.CONTENDED:
             pause = min(BACKOFF_S * 2**attempt, BACKOFF_MAX_S) * self._random.uniform(0.0, 2.0)
-        if self._clock.monotonic() + pause >= deadline:
+        left_s = deadline - self._clock.monotonic()
+        tried_s = limits.OPERATION_TIMEOUT_S - left_s
+        if pause >= left_s or (why is Retry.LOST and self._peers.is_hopeless(self._target(key).sets, tried_s)):
             raise QuorumLost(self._why_lost(why, key))
         await asyncio.sleep(pause)
 
@@ -435,7 +437,7 @@ class Registers:
         owners = members(topology.meta_view(topology.partition_of_register(key)).sets)
         missing = [topology.node(node).name for node in owners if not self._peers.is_up(node)]
         tail = f"; not answering: {', '.join(missing)}" if missing else ""
-        return f"no majority of the key's replicas agreed in {limits.OPERATION_TIMEOUT_S:g} s ({why.value}){tail}"
+        return f"no majority of the key's replicas agreed in time ({why.value}){tail}"
 
     def _patience_s(self, kind: type) -> float:
         """How long a majority may take."""

@@ -20,7 +20,7 @@ from objstore.codec.stripes import SegmentShape
 from objstore.codec.windows import Outgoing
 from objstore.engine.admission import Ticket
 from objstore.engine.convoys import Convoys
-from objstore.engine.peers import Peers
+from objstore.engine.peers import LAST_TRY_S, Peers
 from objstore.engine.placing import Placer
 from objstore.engine.rebuilding import Job, Rebuilder
 from objstore.engine.sinks import OPENING_S, PUT_TIMEOUT_S, Busy, OneShot, Route, Sink, Stream
@@ -261,9 +261,11 @@ class SegmentWriter:
         for that. Takes what it places out of `absent`; ends when no member is left to try, or in time: at the
         deadline while there are too few shards, else once this has been tried for SECOND_CHANCE_S."""
         loop = asyncio.get_running_loop()
-        patience = loop.time() + SECOND_CHANCE_S
+        patience, last_try = loop.time() + SECOND_CHANCE_S, loop.time() + LAST_TRY_S
 
         def left_s() -> float:
+            if self._is_short(absent) and all(map(self._peers.is_gone, self._free(absent))):
+                return min(deadline, patience, last_try) - loop.time()
             return (min(deadline, patience) if self._is_short(absent) else patience) - loop.time()
 
         while (free := self._free(absent)) and left_s() > 0:

@@ -256,7 +256,7 @@ def test_lists_that_lack_nodes_do_not_fail_one_after_the_other() -> None:
             sim.kill(machine, dark=True)
         began = loop.time()
         ends = await asyncio.gather(*[sim.engines[0].bucket_entries() for _ in range(600)], return_exceptions=True)
-        assert {type(end) for end in ends} == {QuorumLost} and loop.time() - began < 2 * limits.OPERATION_TIMEOUT_S + 1
+        assert {type(end) for end in ends} == {QuorumLost} and loop.time() - began < limits.OPERATION_TIMEOUT_S + 1
 
     with_cluster(case)
 

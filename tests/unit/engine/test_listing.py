@@ -30,6 +30,9 @@ class Fenced:
         self._silent = silent
         self.probes = Probes(print, tuple, ByWork())  # of nobody
 
+    def is_hopeless(self, sets: object, tried_s: float) -> bool:
+        return False
+
     def is_up(self, node: NodeId) -> bool:
         return True
 
