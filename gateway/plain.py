@@ -5,8 +5,9 @@ for the length and the `Expect` of a PUT: what every parser reads alike. It is n
 Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`), by the
 same functions.
 
-Requests that one client has signed in one second often differ only in path, signature and id of the call. All else,
-their *form*, is read once. Without the time of signing it is their *gist*, which stays the same from second to second.
+Requests that one client has signed in one second often differ only in path, signature, id of the call, range and
+ETags. All else, their *form*, is read once. With range and ETags, and without the time of signing, it is their *gist*,
+which stays the same from second to second.
 """
 
 from __future__ import annotations
@@ -50,8 +51,8 @@ CALL_ID: Final = "amz-sdk-invocation-id"  # SDKs number their calls, and some si
 
 _PARTS: Final = re.compile(r"(GET|HEAD|PUT|DELETE) (/[!$->@-~]*)")  # no space, '"', '#' or '?' in the path
 _REST: Final = re.compile(r"(\?[!$-~]*)? HTTP/1\.1((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
-_CALL_ID: Final = re.compile(r"\r\n[Aa]mz-[Ss]dk-[Ii]nvocation-[Ii]d: ([0-9A-Za-z-]+)(?=\r)")
-_GAP: Final = "-"  # in its place
+_OWN: Final = re.compile(rf"\r\n((?ai:{CALL_ID}|range|if-match|if-none-match)): ([!-~]+)(?=\r)")  # no form reads these
+_GAP: Final = "-"  # in the place of their values
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
 _SIGNATURE_CHARS: Final = 64
@@ -102,15 +103,14 @@ class PlainRequests:
             return None
 
     def _read(self, method: str, path: str, rest: str, now: float) -> Reading | None:
-        call_id = _CALL_ID.search(rest) if "nvocation-" in rest else None
-        common = rest if call_id is None else rest[: call_id.start(1)] + _GAP + rest[call_id.end() :]
+        common, own = _apart(rest)
         before, signed, after = common.partition(_SIGNED)
         signature, name = after[:_SIGNATURE_CHARS], (method, before, signed, after[_SIGNATURE_CHARS:])
         known = self._forms.get(name)
         form = known or _form(method, common, signature, now)
         if form is None:
             return None
-        headers, claim = form.headers, form.claim
+        headers, claim = {**form.headers, **own} if own else form.headers, form.claim
         _, _, bucket, key, virtual_host, _ = parse_target(path, headers["host"], self._settings.domain)
         if bucket is None:
             return None
@@ -131,15 +131,26 @@ class PlainRequests:
             if found is None:
                 return None
             check_time(claim, now)
-            if call_id is not None:
-                headers = {**headers, CALL_ID: call_id[1]}
             claim = msgspec.structs.replace(claim, signature=signature)
             auth, caller = check_claim(method, target, headers, claim, found.secret, self._keys), found
         if known is None and len(form.query.pairs) + len(form.headers) <= _FIELDS_MAX:
             if len(self._forms) >= FORMS_MAX:
                 self._forms.clear()
             self._forms[name] = form
-        return Reading(method, target, form.all_headers, auth, caller, operation, form.gist)
+        own.pop(CALL_ID, None)
+        if not own:
+            return Reading(method, target, form.all_headers, auth, caller, operation, form.gist)
+        gist = form.gist and form.gist + repr(own)
+        return Reading(method, target, form.all_headers | own, auth, caller, operation, gist)
+
+
+def _apart(rest: str) -> tuple[str, dict[str, str]]:
+    """With gaps for what is its own; and that, by header."""
+    pieces, own = _OWN.split(rest), {}
+    for at in range(1, len(pieces), 3):
+        own[pieces[at].lower()] = pieces[at + 1]
+        pieces[at], pieces[at + 1] = f"\r\n{pieces[at]}: ", _GAP
+    return "".join(pieces), own
 
 
 def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:

@@ -26,7 +26,9 @@ async def stream(
     try:
         chunk = await anext(body, None)
         if len(chunk or b"") == length <= WHOLE_BYTES_MAX:
-            return Whole(status, headers, bytes(chunk or b""))
+            whole = Whole(status, headers, bytes(chunk or b""))
+            await anext(body, None)  # generators that are broken off take a task each to be closed
+            return whole
         response = Sent(status, headers, length=length)
         download = _Download(call, response)
         while chunk is not None:

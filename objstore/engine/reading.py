@@ -5,6 +5,9 @@ several, so all fetches but the first take several, as far as memory and the spe
 
 Many who want a new object at once would all miss the cache before the first has filled it. So where there is a cache,
 who wants a whole batch that is on its way waits for that.
+
+A short range never brings a whole batch, but whole cells: these are kept for themselves, as readers of tables, archives
+and disk images come back to the same few places of large objects.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from objstore.codec.stripes import shape_for
 from objstore.engine.backlog import Backlog
 from objstore.engine.cache import KEEP_S, REST_S, Batch, BlobCache, cut
 from objstore.engine.gathering import SegmentSource
@@ -28,12 +32,19 @@ BATCH_BYTES = 4 * limits.MIB  # of object data: the unit of the cache, and of fe
 WIDE_BYTES = 128 * limits.MIB  # the fetches of a process share so much for further batches,
 WIDE_S = 0.25  # ... as many as came in this time lately,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much from each node
+SHORT_CELLS = 4  # a read of no more bytes than so many have is short
 _LEAST_S = 0.001  # the clock of a loop may show no time at all
 
 
 class _Fetch(NamedTuple):
     buffers: asyncio.Future[Sequence[Buffer]]
     wide_bytes: int  # beyond its first batch
+
+
+class _Cell(NamedTuple):
+    name: Batch
+    start: int  # in its segment
+    end: int
 
 
 class _Coming(NamedTuple):
@@ -96,18 +107,26 @@ class BlobReader:
             source: SegmentSource | None = None
             blob, batch_bytes = piece.blob, _batch_bytes(piece.blob)
             start, stop = piece.offset, piece.offset + piece.length
+            is_short = self._shares and length <= SHORT_CELLS * blob.cell_size
             while start < stop:
                 number, skipped = divmod(start, batch_bytes)
                 end = narrow_end = min(stop, start - skipped + batch_bytes)
                 batch, wide_bytes = (blob.id, piece.segment, number), 0
-                if (held := self._cache.find(batch, loop.time())) is not None:
+                held, cells = self._cache.find(batch, loop.time()), list[_Cell]()
+                is_whole = _is_whole(blob, piece.segment, start, end)
+                if held is None and is_short and not is_whole:
+                    cells = _cells(blob, piece.segment, start, end)
+                    held, skipped = self._find_all(cells, loop.time()), start - cells[0].start
+                if held is not None:
                     buffers: asyncio.Future[Sequence[Buffer]] = loop.create_future()
                     buffers.set_result(list(cut(held, skipped, end - start)))
                     self.sources["cache"] += end - start
                 else:
                     source = source or SegmentSource(self._peers, self._backlog, self._report, blob, piece.segment)
                     coming = self._coming.get(batch)
-                    if coming and _is_whole(source, start, end):  # less would wait in a line for more than it needs
+                    if cells:
+                        buffers = loop.create_task(self._fetch_cells(source, cells, start, end))
+                    elif coming and is_whole:  # less would wait in a line for more than it needs
                         self._cache.note(batch, end - start, loop.time())
                         buffers = loop.create_task(self._join(coming, source, start, end))
                         wide_bytes = max(0, coming.length - batch_bytes)  # it may be the last to hold them
@@ -116,6 +135,10 @@ class BlobReader:
                         buffers, wide_bytes = self._begin(source, start, end), end - narrow_end
                 start, is_first = end, False
                 yield _Fetch(buffers, wide_bytes)
+
+    def _find_all(self, cells: Sequence[_Cell], now: float) -> Sequence[Buffer] | None:
+        found = [self._cache.find(cell.name, now) for cell in cells]
+        return [buffer for held in found for buffer in held or ()] if all(found) else None
 
     def _widened(self, source: SegmentSource, end: int, stop: int) -> int:
         """Where a fetch ends whose first batch ends at `end`: before one that is kept or coming, `stop` at most."""
@@ -156,19 +179,38 @@ class BlobReader:
         loop, batch_bytes = asyncio.get_running_loop(), _batch_bytes(source.ref)
         began = loop.time()
         self.sources["nodes"] += end - start
-        with self._peers.admission.to_read(end - start) as ticket:
-            await ticket.take()
-            buffers = await source.read(start, end - start, ticket)
+        buffers = await self._of_nodes(source, start, end)
         now = loop.time()
         if end - start >= batch_bytes:
             self._in_time = int((end - start) * WIDE_S / max(now - began, _LEAST_S))
         found: list[Buffer] = []
         for at, stop, batch in _parts(source, start, end):
             some = buffers if stop - at == end - start else list(cut(buffers, at - start, stop - at))
-            found += await self._cache.add(batch, some, now) if batch else some
-        if self._cache.bytes and self._emptying is None:
-            self._emptying = loop.call_later(KEEP_S, self._empty)
+            found += await self._offer(batch, some, now) if batch else some
         return found
+
+    async def _fetch_cells(
+        self, source: SegmentSource, cells: Sequence[_Cell], start: int, end: int
+    ) -> Sequence[Buffer]:
+        """As `_fetch`; what is offered are these, which hold the bytes."""
+        self.sources["nodes"] += end - start
+        buffers = await self._of_nodes(source, cells[0].start, cells[-1].end)
+        now = asyncio.get_running_loop().time()
+        for cell, buffer in zip(cells, buffers, strict=True):
+            await self._offer(cell.name, [buffer], now)
+        return list(cut(buffers, start - cells[0].start, end - start))
+
+    async def _of_nodes(self, source: SegmentSource, start: int, end: int) -> list[Buffer]:
+        """A buffer for each cell."""
+        with self._peers.admission.to_read(end - start) as ticket:
+            await ticket.take()
+            return await source.read(start, end - start, ticket)
+
+    async def _offer(self, name: Batch, buffers: Sequence[Buffer], now: float) -> Sequence[Buffer]:
+        buffers = await self._cache.add(name, buffers, now)
+        if self._cache.bytes and self._emptying is None:
+            self._emptying = asyncio.get_running_loop().call_later(KEEP_S, self._empty)
+        return buffers
 
     def _empty(self) -> None:
         loop = asyncio.get_running_loop()
@@ -200,13 +242,24 @@ def _parts(source: SegmentSource, start: int, end: int) -> Iterator[tuple[int, i
     batch_bytes = _batch_bytes(source.ref)
     for begin in range(start - start % batch_bytes, end, batch_bytes):
         at, stop = max(start, begin), min(end, begin + batch_bytes)
-        yield at, stop, (source.ref.id, source.segment, begin // batch_bytes) if _is_whole(source, at, stop) else None
+        is_whole = _is_whole(source.ref, source.segment, at, stop)
+        yield at, stop, (source.ref.id, source.segment, begin // batch_bytes) if is_whole else None
 
 
-def _is_whole(source: SegmentSource, start: int, end: int) -> bool:
+def _cells(blob: BlobRef, segment: int, start: int, end: int) -> list[_Cell]:
+    """Those that hold bytes [start, end) of a segment."""
+    shape, found = shape_for(blob.segment_length(segment), blob.k, blob.m, blob.cell_size), []
+    for stripe, shard, skipped, length in shape.covering(start, end - start):
+        name, begin = (blob.id, segment, ~(stripe * blob.k + shard)), start - skipped
+        found.append(_Cell(name, begin, begin + shape.cell_length(shard, stripe)))
+        start += length
+    return found
+
+
+def _is_whole(blob: BlobRef, segment: int, start: int, end: int) -> bool:
     """Of bytes within one batch."""
-    batch_bytes = _batch_bytes(source.ref)
-    return start % batch_bytes == 0 and end == min(start + batch_bytes, source.shape.length)
+    batch_bytes = _batch_bytes(blob)
+    return start % batch_bytes == 0 and end == min(start + batch_bytes, blob.segment_length(segment))
 
 
 def _batch_bytes(blob: BlobRef) -> int:

@@ -106,6 +106,15 @@ def test_urls_that_were_signed_together_are_read_once_and_each_is_verified(
     assert fetch(of_y) == (200, b"two")
 
 
+def test_ranges_and_etags_share_a_form(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    url, etag = signed(world.client()), f'"{md5(b"one").hexdigest()}"'
+    assert fetch(url, **{"Range": "bytes=0-", "If-None-Match": "x"}) == (206, b"one")
+    monkeypatch.setattr("gateway.app.parse_target", refuse)
+    monkeypatch.setattr(plain, "_form", refuse)
+    assert fetch(url, **{"Range": "bytes=1-", "If-None-Match": "y"}) == (206, b"ne")
+    assert fetch(url, **{"Range": "bytes=0-0", "If-None-Match": etag}) == (304, b"")
+
+
 def test_it_ends_when_it_says(world: World) -> None:
     url = signed(world.client(), seconds=60)
     assert fetch(url)[0] == fetch(url)[0] == 200
@@ -189,6 +198,7 @@ PIECES = (
     *(b"?content-length=1", b"\r\nExpect: 100-continue"),
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
     *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
+    *(b"\r\nRange: bytes=2-3", b"\r\nRANGE: -", b'\r\nIf-Match: "a"', b'\r\nif-none-match: "Signature=", *'),
 )
 
 

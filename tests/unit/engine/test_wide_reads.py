@@ -204,6 +204,7 @@ def test_a_small_range_waits_for_no_fetch_of_another(with_rig: Callable[[Case], 
 @pytest.mark.parametrize("after_s", [0.0, 1.0, 4.0])
 def test_without_shards_each_reader_has_its_own_time(with_rig: Callable[[Case], None], after_s: float) -> None:
     async def case(rig: Rig) -> None:
+        rig.sim.stop("coordinator")  # so that nobody counts as gone
         for machine in rig.sim.machines[:3]:
             rig.sim.kill(machine)
         first, now = asyncio.create_task(rig.read(0, BATCH)), asyncio.get_running_loop().time
@@ -241,5 +242,30 @@ def test_a_wide_fetch_has_more_time_before_parity_is_asked_for(
         monkeypatch.setattr(peers, "send", slowly)
         assert await rig.read(0, 5 * BATCH) == [1, 4]
         assert shards == {0, 1, 2, 3}
+
+    with_rig(case)
+
+
+def test_short_ranges_that_come_again_need_no_nodes(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        for cell in (5, 6):
+            assert [len(await rig.read(cell * CELL + at, 10)) for at in (7, 900, 0, CELL - 10)] == [1, 1, 0, 0]
+        assert not await rig.read(5 * CELL + 1, CELL)
+        assert await rig.read(6 * CELL + 1, CELL) == [0.5], "only one of its cells is kept"
+        assert await rig.read(5 * BATCH, BATCH) == await rig.read(6 * BATCH, BATCH) == [1], "no cell counts for a batch"
+
+    with_rig(case)
+
+
+def test_any_short_range_is_right_whatever_is_kept_of_it(with_rig: Callable[[Case], None]) -> None:
+    """Round the ends of batches, of a segment, and in the short cells of the last stripe."""
+
+    async def case(rig: Rig) -> None:
+        chance = rig.sim.random
+        for _ in range(300):
+            reach = chance.choice((30, 200, 3 * CELL))
+            offset = min(SIZE - 1, chance.choice((BATCH, SEGMENT, SIZE)) + chance.randint(-reach, reach // 2))
+            await rig.read(offset, chance.randint(1, min(reach, SIZE - offset)))
+        assert rig.reader.sources["cache"] > rig.reader.sources["nodes"]
 
     with_rig(case)
