@@ -33,7 +33,7 @@ THREAD_BYTES_MIN = 2 << 20  # of a batch that is copied in a thread: new memory 
 _ENTRY_BYTES = 512  # of the objects that name and hold them
 _BUFFER_BYTES = 256  # ... besides each buffer
 
-Batch: TypeAlias = tuple[BlobId, int, int]  # blob, segment, number of the batch in it; of a single cell ~number
+Batch: TypeAlias = tuple[BlobId, int, int]  # blob, segment, number of the batch in it; or of a cell
 
 
 @dataclass(slots=True)

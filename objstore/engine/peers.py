@@ -215,6 +215,7 @@ class Peers:
             address = self._addresses[node] = lease.address
             self._health.pop(node, None)  # it was started again: what it did before says nothing
         if address is None:
+            self._note_asked(node)
             self._look_again()
             raise Unreachable(f"node {node} has never been seen by this process")
         return address
@@ -283,9 +284,12 @@ class Peers:
         """Of a call to one without a lease: it ends when he is gone."""
         if node in self._unlisted:
             return timeout_s
-        health, now = self._health.setdefault(node, _Health()), self._clock.monotonic()
-        health.silent_since = min(health.silent_since, now)
-        return min(timeout_s, max(LAST_TRY_S, self._gone_at(node) - now))
+        self._note_asked(node)
+        return min(timeout_s, max(LAST_TRY_S, self._gone_at(node) - self._clock.monotonic()))
+
+    def _note_asked(self, node: NodeId) -> None:
+        health = self._health.setdefault(node, _Health())
+        health.silent_since = min(health.silent_since, self._clock.monotonic())
 
     def _ping(self, node: NodeId) -> None:
         """On a machine out of breath a lease ends before its holder does, and no answer comes in LAST_TRY_S."""

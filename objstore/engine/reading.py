@@ -33,6 +33,7 @@ WIDE_BYTES = 128 * limits.MIB  # the fetches of a process share so much for furt
 WIDE_S = 0.25  # ... as many as came in this time lately,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much from each node
 SHORT_CELLS = 4  # a read of no more bytes than so many have is short
+CELLS_SHARE = 8  # one part in so many of the cache is for their cells
 _LEAST_S = 0.001  # the clock of a loop may show no time at all
 
 
@@ -63,7 +64,8 @@ class BlobReader:
         """`cache_bytes`: so much of what was read lately is kept."""
         self._peers = peers
         self._backlog = Backlog(peers.stragglers.reads)
-        self._cache = BlobCache(cache_bytes)
+        self._kept_cells = BlobCache(cache_bytes // CELLS_SHARE)  # apart, or ranges at random would crowd out all else
+        self._cache = BlobCache(cache_bytes - cache_bytes // CELLS_SHARE)
         self._shares = cache_bytes > 0
         self._coming: dict[Batch, _Coming] = {}  # whole ones
         self.sources = {"cache": 0, "nodes": 0}  # bytes read from there
@@ -137,7 +139,7 @@ class BlobReader:
                 yield _Fetch(buffers, wide_bytes)
 
     def _find_all(self, cells: Sequence[_Cell], now: float) -> Sequence[Buffer] | None:
-        found = [self._cache.find(cell.name, now) for cell in cells]
+        found = [self._kept_cells.find(cell.name, now) for cell in cells]
         return [buffer for held in found for buffer in held or ()] if all(found) else None
 
     def _widened(self, source: SegmentSource, end: int, stop: int) -> int:
@@ -186,7 +188,7 @@ class BlobReader:
         found: list[Buffer] = []
         for at, stop, batch in _parts(source, start, end):
             some = buffers if stop - at == end - start else list(cut(buffers, at - start, stop - at))
-            found += await self._offer(batch, some, now) if batch else some
+            found += await self._offer(self._cache, batch, some, now) if batch else some
         return found
 
     async def _fetch_cells(
@@ -197,7 +199,7 @@ class BlobReader:
         buffers = await self._of_nodes(source, cells[0].start, cells[-1].end)
         now = asyncio.get_running_loop().time()
         for cell, buffer in zip(cells, buffers, strict=True):
-            await self._offer(cell.name, [buffer], now)
+            await self._offer(self._kept_cells, cell.name, [buffer], now)
         return list(cut(buffers, start - cells[0].start, end - start))
 
     async def _of_nodes(self, source: SegmentSource, start: int, end: int) -> list[Buffer]:
@@ -206,16 +208,17 @@ class BlobReader:
             await ticket.take()
             return await source.read(start, end - start, ticket)
 
-    async def _offer(self, name: Batch, buffers: Sequence[Buffer], now: float) -> Sequence[Buffer]:
-        buffers = await self._cache.add(name, buffers, now)
-        if self._cache.bytes and self._emptying is None:
+    async def _offer(self, cache: BlobCache, name: Batch, buffers: Sequence[Buffer], now: float) -> Sequence[Buffer]:
+        buffers = await cache.add(name, buffers, now)
+        if cache.bytes and self._emptying is None:
             self._emptying = asyncio.get_running_loop().call_later(KEEP_S, self._empty)
         return buffers
 
     def _empty(self) -> None:
-        loop = asyncio.get_running_loop()
-        self._cache.let_go(loop.time(), REST_S)
-        self._emptying = loop.call_later(KEEP_S, self._empty) if self._cache.bytes else None
+        loop, caches = asyncio.get_running_loop(), (self._cache, self._kept_cells)
+        for cache in caches:
+            cache.let_go(loop.time(), REST_S)
+        self._emptying = loop.call_later(KEEP_S, self._empty) if any(cache.bytes for cache in caches) else None
 
     def _report(self, node: NodeId, fragment: FragmentId) -> None:
         """It is corrupt. Let the node look itself: it quarantines what does not verify, and repair finds it missing."""
@@ -250,7 +253,7 @@ def _cells(blob: BlobRef, segment: int, start: int, end: int) -> list[_Cell]:
     """Those that hold bytes [start, end) of a segment."""
     shape, found = shape_for(blob.segment_length(segment), blob.k, blob.m, blob.cell_size), []
     for stripe, shard, skipped, length in shape.covering(start, end - start):
-        name, begin = (blob.id, segment, ~(stripe * blob.k + shard)), start - skipped
+        name, begin = (blob.id, segment, stripe * blob.k + shard), start - skipped
         found.append(_Cell(name, begin, begin + shape.cell_length(shard, stripe)))
         start += length
     return found

@@ -76,6 +76,18 @@ def test_the_first_requests_fail_in_time_and_later_ones_soon(harm: str) -> None:
     with_steps(case)
 
 
+def test_a_gateway_that_has_never_seen_them_does_not_wait_for_ever() -> None:
+    async def case(sim: SimCluster, steps: dict[str, Step]) -> None:
+        for machine in sim.machines[:4]:
+            sim.kill(machine)
+        await asyncio.sleep(TTL_S + 1)
+        sim.engines[0].peers._addresses.clear()
+        await failing_s(steps)
+        assert max((await failing_s(steps)).values()) < 4 * LAST_TRY_S
+
+    with_steps(case)
+
+
 def test_a_short_absence_is_waited_out_and_who_was_gone_counts_at_once() -> None:
     async def case(sim: SimCluster, steps: dict[str, Step]) -> None:
         async def start_after(seconds: float) -> None:

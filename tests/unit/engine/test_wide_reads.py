@@ -253,6 +253,8 @@ def test_short_ranges_that_come_again_need_no_nodes(with_rig: Callable[[Case], N
         assert not await rig.read(5 * CELL + 1, CELL)
         assert await rig.read(6 * CELL + 1, CELL) == [0.5], "only one of its cells is kept"
         assert await rig.read(5 * BATCH, BATCH) == await rig.read(6 * BATCH, BATCH) == [1], "no cell counts for a batch"
+        await asyncio.sleep(reading.REST_S + reading.KEEP_S + 1)
+        assert await rig.read(5 * CELL, 1), "they are given back"
 
     with_rig(case)
 
