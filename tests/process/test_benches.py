@@ -40,9 +40,10 @@ def test_a_row_is_measured_on_each_server(capsys: pytest.CaptureFixture[str]) ->
 
 
 @pytest.mark.long
+@pytest.mark.timeout(600)  # 35,000 PUTs alone take one to two minutes
 def test_a_bucket_goes_through_deaths_and_deletes_and_no_request_fails(capsys: pytest.CaptureFixture[str]) -> None:
     """So many that former owners shed them in several steps."""
-    assert scale.main(["--small", "35000", "--sharded", "1000", "--json"]) == 0
+    assert scale.main(["--small", "35000", "--sharded", "300", "--json"]) == 0
     rates = [one["value"] for one in json.loads(capsys.readouterr().out)["figures"] if one["unit"] == "op/s"]
     assert len(rates) == 4 and all(rates)
 

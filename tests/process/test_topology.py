@@ -95,7 +95,8 @@ def test_what_is_unsafe_is_refused_with_its_reason(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_nodes_come_and_go_under_load_with_kills_in_between(tmp_path: Path) -> None:
-    with LocalCluster(nodes=8, repairers=2, folder=tmp_path / "c") as cluster:
+    """Nobody goes out: that changes the map, and between `plan show` and `plan apply` rightly ends the latter."""
+    with LocalCluster(nodes=8, repairers=2, folder=tmp_path / "c", out_after=600.0) as cluster:
         s3 = fill(cluster, 120)
         operator = Operator(cluster)
         with Traffic(cluster.s3_client(), "bkt") as traffic:
