@@ -20,8 +20,8 @@ demo: $(VENV)/.installed
 
 # What starts clusters of real processes runs alone: two at once would tell of the machine and not of the code.
 test: lint clients
-	$(BIN)/pytest -n 2 --dist worksteal -m "not process"
-	$(BIN)/pytest -m process
+	$(BIN)/pytest -n 2 --dist worksteal -m "not process and not long"
+	$(BIN)/pytest -m "process and not long"
 
 lint: $(VENV)/.installed-test
 	$(BIN)/ruff check .
@@ -30,7 +30,7 @@ lint: $(VENV)/.installed-test
 
 # Everything but the tests that start real processes.
 check: lint
-	$(BIN)/pytest -m "not process"
+	$(BIN)/pytest -m "not process and not long"
 
 clients: $(VENV)/.installed-test
 	@$(BIN)/python -m tests.s3.clients.prepare build/clients

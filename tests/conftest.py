@@ -1,4 +1,5 @@
-"""What is marked `long` runs only where it is asked for, in `make prove`. No drawn example fails for being slow."""
+"""What is marked `long` runs only where it is asked for, in `make prove` and so in CI: most tests that take more than
+three seconds, or all but their first cases (`tests/sim/seeds.py`). No drawn example fails for being slow."""
 
 from __future__ import annotations
 

@@ -45,6 +45,7 @@ def three(tmp_path: Path) -> Iterator[etcd.Etcd]:
         yield members
 
 
+@pytest.mark.long
 def test_a_member_that_stops_is_noticed_by_reads_changes_leases_and_watches(three: etcd.Etcd) -> None:
     access = EtcdAccess(tuple(three.urls), NAMESPACE)
     stopped = next(member for member in three.members if member is not three.leader())

@@ -64,6 +64,7 @@ def test_any_two_nodes_killed_and_stopped_fail_no_request(cluster: LocalCluster)
     nothing_failed(load)
 
 
+@pytest.mark.long
 def test_a_url_that_is_fetched_all_the_time_shows_each_write_of_another_gateway(cluster: LocalCluster) -> None:
     """INV-30, also when the nodes that vouched for the answer are dead, or in their next life."""
     writer, name = cluster.s3_client(), {"Bucket": "hot", "Key": "k"}

@@ -101,6 +101,7 @@ def test_a_node_killed_by_its_pid_stays_dead_until_it_is_started(objstore: Objst
     assert "n3 was ended by SIGKILL" in (tmp_path / "data/logs/up.log").read_text()
 
 
+@pytest.mark.long
 def test_after_kill_9_of_all_processes_up_starts_the_same_cluster(objstore: Objstore, tmp_path: Path) -> None:
     assert objstore(*UP_FEW, "--gateways", "2").returncode == 0
     before = state_of(tmp_path)

@@ -146,6 +146,7 @@ def test_operations_at_a_rate_begin_when_they_are_due(url: str) -> None:
     assert 0 < found.ops < 100 and not found.errors  # as fast as it can it makes thousands
 
 
+@pytest.mark.long
 def test_the_speed_of_repair_is_what_the_cluster_says_and_gets_go_on_beside_it(url: str) -> None:
     said: list[Rebuilt] = [
         Rebuilt("waiting", 0, 0), *(Rebuilt("working", n, n << 20) for n in range(4)),
@@ -182,6 +183,7 @@ def test_an_endpoint_that_refuses_is_said_so(url: str) -> None:
         asyncio.run(run())
 
 
+@pytest.mark.long
 def test_the_command(url: str, tmp_path, capsys: pytest.CaptureFixture[str]) -> None:  # type: ignore[no-untyped-def]
     with_keys = url.replace("://", f"://{ACCESS_KEY}:{quote(SECRET_KEY, safe='')}@")
     load = ["--operations", "put,get", "--size", "32KiB", "--concurrency", "2", "--duration", "0.3", "--warmup", "0",

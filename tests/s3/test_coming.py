@@ -93,6 +93,7 @@ def test_one_that_breaks_off_leaves_nothing_and_frees_its_place(rig: Rig, caplog
     assert (line["error"], line["bytes_in"], stored(rig)) == ("IncompleteBody", 2, b"one")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rig", [{"body_idle_s": 2.0}], indirect=True)
 def test_it_may_take_long_but_not_stand_still(rig: Rig) -> None:
     begin(rig, bytes(25_000))

@@ -127,6 +127,7 @@ def test_chunks_are_decoded_as_they_are_otherwise(gateway: LocalGateway, fills: 
         assert wire.request("GET", "/bucket/chunks").body == BODY
 
 
+@pytest.mark.long
 def test_a_body_that_stops_coming_times_out_and_a_slow_one_does_not(fills: list[int]) -> None:
     with local_gateway(MemoryEngine(), settings(body_idle_s=1.5)) as gateway, connect(gateway) as wire:
         begin(wire, "slow", fills)

@@ -151,6 +151,7 @@ def test_compliance_yields_to_nobody(s3: Any, locked: str) -> None:
     assert s3.get_object(**named)["Body"].read() == b"x"
 
 
+@pytest.mark.long
 def test_a_retention_that_has_ended_keeps_nothing(s3: Any, locked: str) -> None:
     until = datetime.now(UTC) + timedelta(seconds=4)  # until then a busy machine must have asked for the first delete
     version = put(s3, locked, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=until)

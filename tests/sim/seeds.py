@@ -1,4 +1,4 @@
-"""Which seeds of a test run always, and which only where OBJSTORE_LONG=1 is set."""
+"""Which seeds or other cases of a test run always, and which only where OBJSTORE_LONG=1 is set."""
 
 from __future__ import annotations
 
@@ -8,6 +8,6 @@ from typing import Any
 import pytest
 
 
-def first_of(always: int, seeds: Sequence[int]) -> list[Any]:
-    """For `parametrize`: all seeds, of which those after the first few are marked `long`."""
-    return [*seeds[:always], *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds[always:])]
+def first_of(always: int, cases: Sequence[object]) -> list[Any]:
+    """For `parametrize`: all cases, of which those after the first few are marked `long`."""
+    return [*cases[:always], *(pytest.param(case, marks=pytest.mark.long) for case in cases[always:])]

@@ -53,7 +53,7 @@ def hold_commits(engine: Engine, gate: asyncio.Event) -> None:
     objects.commit = held
 
 
-@pytest.mark.parametrize("hours", [25, -25])
+@pytest.mark.parametrize("hours", first_of(1, [25, -25]))
 def test_a_repairer_whose_clock_jumps_while_clients_write_loses_nothing(hours: int) -> None:
     async def main() -> None:
         async with SimCluster(81, repair=SECONDS) as cluster:
@@ -84,7 +84,7 @@ def test_a_repairer_whose_clock_jumps_while_clients_write_loses_nothing(hours: i
     run(main, 81)
 
 
-@pytest.mark.parametrize("hours", [25, -25, -250])
+@pytest.mark.parametrize("hours", first_of(1, [25, -25, -250]))
 def test_a_gateway_whose_clock_is_wrong_writes_and_deletes_like_others(hours: int) -> None:
     """Also keys that were deleted and forgotten, whose floors may be above its clock."""
 
@@ -108,7 +108,7 @@ def test_a_gateway_whose_clock_is_wrong_writes_and_deletes_like_others(hours: in
     run(main, 82)
 
 
-@pytest.mark.parametrize("seed", first_of(2, range(4)))
+@pytest.mark.parametrize("seed", first_of(1, range(4)))
 def test_jumping_clocks_everywhere_lose_no_acknowledged_object(seed: int) -> None:
     async def main() -> None:
         async with SimCluster(seed, repair=SECONDS) as cluster:

@@ -34,7 +34,7 @@ def test_what_once_failed(seed: int) -> None:
     assert not run_seed(seed), str(draw(seed))
 
 
-@pytest.mark.parametrize("seed", first_of(3, range(9000, 9010)))
+@pytest.mark.parametrize("seed", first_of(1, range(9000, 9010)))
 def test_without_faults_nothing_fails(seed: int) -> None:
     assert not run_seed(seed, without_faults=True)
 

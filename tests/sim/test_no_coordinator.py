@@ -19,6 +19,7 @@ from tests.sim.cluster import PARTITION_BITS, SimCluster, SimNode, SimRandom
 from tests.sim.layouts import add, has_share
 from tests.sim.loop import run
 from tests.sim.network import SimTransport
+from tests.sim.seeds import first_of
 
 T = TypeVar("T")
 
@@ -98,7 +99,7 @@ def test_a_recovery_is_above_every_layout_that_a_node_remembers() -> None:
     run(main, 32)
 
 
-@pytest.mark.parametrize("count", [3, 4, 8])
+@pytest.mark.parametrize("count", first_of(1, [3, 4, 8]))
 def test_nodes_that_cannot_renew_their_leases_take_what_is_written(count: int) -> None:
     """They are cut off from the coordinator, or it is too busy for them; gateways reach both, and see no lease."""
 
@@ -135,7 +136,7 @@ async def join_one(cluster: SimCluster) -> None:
 
 @pytest.mark.parametrize("change", [lose_one, join_one])
 @pytest.mark.parametrize("missed", ["cut off", "paused"])
-@pytest.mark.parametrize("coordinator", ["for others", "dead", "dark"])
+@pytest.mark.parametrize("coordinator", first_of(1, ["for others", "dead", "dark"]))
 def test_a_gateway_that_missed_a_layout_change_learns_of_it_from_the_nodes(
     missed: str, coordinator: str, change: object
 ) -> None:

@@ -17,6 +17,7 @@ from objstore.engine.types import WriteCondition
 from objstore.model.errors import PreconditionFailed
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
+from tests.sim.seeds import first_of
 from tests.unit.repair.rig import MappedCluster, Repaired, body, get
 from tests.unit.repair.test_endings import IMPATIENT, PART, Gate, objects_of, upload_of
 
@@ -69,7 +70,7 @@ async def half_completed(sim: SimCluster) -> tuple[str, list[tuple[int, str]]]:
 
 
 @pytest.mark.parametrize("first", [1, 2, 3])
-@pytest.mark.parametrize("second", [1, 2, 3, 4])
+@pytest.mark.parametrize("second", first_of(1, [1, 2, 3, 4]))
 def test_an_abort_and_a_complete_that_pass_each_other_never_both_succeed(first: int, second: int) -> None:
     """An abort that goes by what it saw of an earlier attempt would end an upload that is making its object (INV-9)."""
 
@@ -92,7 +93,7 @@ def test_an_abort_and_a_complete_that_pass_each_other_never_both_succeed(first: 
     run(main, 71)
 
 
-@pytest.mark.parametrize("first", [1, 2, 3, 4])
+@pytest.mark.parametrize("first", first_of(1, [1, 2, 3, 4]))
 @pytest.mark.parametrize("second", [1, 2, 3, 4])
 def test_of_two_completes_with_other_parts_that_pass_each_other_one_makes_the_object(first: int, second: int) -> None:
     """Were an attempt taken up by somebody who wants other parts, both would say that the object is theirs, or neither,

@@ -25,7 +25,6 @@ from tests.sim.loop import run
 from tests.sim.network import NetworkFaults, SimTransport
 from tests.sim.plan import Plan, draw
 from tests.sim.runner import small_sizes
-from tests.sim.seeds import first_of
 from tests.sim.workload import Workload, make_bucket
 from tests.unit.repair.rig import body
 
@@ -184,7 +183,8 @@ def play(seed: int) -> list[str]:
     return wrong and [str(disaster), *wrong]
 
 
-@pytest.mark.parametrize("first", first_of(1, range(0, 20, 5)))
+@pytest.mark.parametrize("first", range(0, 20, 5))
+@pytest.mark.long
 def test_all_metadata_comes_back_after_every_index_was_lost(first: int) -> None:
     for seed in range(first, first + 5):
         wrong = play(seed)

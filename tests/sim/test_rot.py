@@ -62,7 +62,7 @@ async def _rotten(plan: Plan) -> tuple[list[str], list[str]]:
 
 
 @pytest.mark.parametrize("first", first_of(1, range(0, 24, 4)))
-@pytest.mark.parametrize("what", ["rows", "records"])
+@pytest.mark.parametrize("what", first_of(1, ["rows", "records"]))
 def test_rot_under_load(what: str, first: int) -> None:
     noticed = 0
     for seed in range(first, first + 4):

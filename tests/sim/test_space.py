@@ -169,7 +169,7 @@ async def scenario(seed: int) -> list[str]:
         return [one for one in wrong if one]
 
 
-@pytest.mark.parametrize("seed", first_of(2, range(5)))
+@pytest.mark.parametrize("seed", first_of(1, range(5)))
 def test_what_stays_is_what_live_objects_need_and_in_the_end_nothing(seed: int) -> None:
     wrong, _ = run(lambda: scenario(seed), seed)
     assert not wrong

@@ -52,6 +52,7 @@ def test_deleted_keys_leave_no_register_on_any_node(size: int) -> None:
     run(main, 21)
 
 
+@pytest.mark.long
 def test_keys_come_and_go_while_nodes_die_and_return() -> None:
     async def main() -> None:
         async with SimCluster(22, nodes=8, repair={"tombstone_age_s": 5.0}) as cluster:

@@ -116,7 +116,7 @@ async def scenario(seed: int) -> list[str]:
         return work.history.judge()
 
 
-@pytest.mark.parametrize("seed", first_of(2, range(4)))
+@pytest.mark.parametrize("seed", first_of(1, range(4)))
 def test_nodes_come_and_go_while_everything_is_killed(seed: int) -> None:
     wrong, _ = run(lambda: scenario(seed), seed)
     assert wrong == []

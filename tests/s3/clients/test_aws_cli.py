@@ -19,6 +19,7 @@ def aws(client: Client) -> Callable[..., str]:
     return lambda *arguments: client.run(program("aws"), *arguments)
 
 
+@pytest.mark.long
 def test_sync_there_and_back(aws: Callable[..., str], s3: Any, bucket: str, tree: Path, tmp_path: Path) -> None:
     there, back = f"s3://{bucket}/t", tmp_path / "back"
     aws("s3", "sync", str(tree), there)

@@ -37,9 +37,11 @@ def test_presigned_urls(java: Job) -> None:
     java("presign")
 
 
+@pytest.mark.long
 def test_listing(java: Job) -> None:
     java("listing")
 
 
+@pytest.mark.long
 def test_conditions_and_copies(java: Job) -> None:
     java("conditions")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.s3.clients.programs import Client, finished, library, python_jobs, start_python_job
 
 WRITERS = 3
@@ -32,5 +34,6 @@ def test_delta_lake(client: Client, kill_a_node_during: Callable[..., None]) -> 
     _commit_at_once(client, "deltalake_jobs.py", library("deltalake"), kill_a_node_during, log)
 
 
+@pytest.mark.long
 def test_icechunk(client: Client, kill_a_node_during: Callable[..., None]) -> None:
     _commit_at_once(client, "icechunk_jobs.py", library("icechunk"), kill_a_node_during, "array/manifests/")

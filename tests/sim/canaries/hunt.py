@@ -1,8 +1,8 @@
 """`python -m tests.sim --canaries [NAMES]`: plants every canary in turn and lets its search find it.
 
 Each runs in its own interpreter. The table says after how many seeds it was found, what the search said, and whether
-it keeps quiet: a cluster without faults shows nothing of the bug, and the seed that found it is well without it.
-Exit code 1 if one is not found within its limit, or is not quiet.
+it keeps quiet: a cluster without faults shows nothing of the bug, and the seed or test that found it is well without
+it. Exit code 1 if one is not found within its limit, or is not quiet.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from tests.sim.canaries.canary import ROOT, Canary
+from tests.sim.canaries.lanes import narrowed
 from tests.sim.canaries.planted import CANARIES
 
 TIMEOUT_S = 900  # of one search: only a hang takes so long
@@ -59,7 +60,8 @@ def hunt(canary: Canary, *, limit: int = 0, calm: bool = True) -> Finding:
     try:
         seed, said = run(canary.name, canary.lane, 0, limit)
         if calm:
-            quiet = run(canary.name, "calm", 0, 1)[0] is None and run("-", canary.lane, seed or 0, 1)[0] is None
+            lane = narrowed(canary.lane, said)
+            quiet = run(canary.name, "calm", 0, 1)[0] is None and run("-", lane, seed or 0, 1)[0] is None
     except (Broken, subprocess.TimeoutExpired) as error:
         return Finding(canary, 0, "", quiet, time.monotonic() - begun, str(error))
     return Finding(canary, limit if seed is None else seed + 1, said, quiet, time.monotonic() - begun)

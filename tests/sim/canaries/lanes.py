@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import os
 from collections.abc import Callable, Iterable
 
 Look = Callable[[int], list[str]]
@@ -51,14 +52,28 @@ def find_lane(lane: str) -> Look:
 
 
 def _pytest(node: str) -> list[str]:
-    """Without rewriting of asserts: that would import the spoiled module its own way."""
+    """What the first test that fails says, and in a second line its name. Long ones too. Without rewriting of
+    asserts: that would import the spoiled module its own way."""
     import pytest
 
-    output = io.StringIO()
+    os.environ["OBJSTORE_LONG"] = "1"
+    output, begun = io.StringIO(), []
+
+    class Names:
+        def pytest_runtest_logstart(self, nodeid: str) -> None:
+            begun.append(nodeid)
+
     with contextlib.redirect_stdout(output):
-        code = pytest.main(["-q", "-x", "-p", "no:cacheprovider", "--no-header", "--assert=plain", node])
+        code = pytest.main(["-q", "-x", "-p", "no:cacheprovider", "--no-header", "--assert=plain", node], [Names()])
     if code == pytest.ExitCode.OK:
         return []
     assert code == pytest.ExitCode.TESTS_FAILED, f"pytest ended with {code!r}:\n{output.getvalue()}"
     lines = output.getvalue().splitlines()
-    return [next((line[4:].strip() for line in lines if line.startswith("E  ")), lines[-1])]
+    said = next((line[4:].strip() for line in lines if line.startswith("E  ")), lines[-1])
+    return [f"{said}\n{begun[-1]}"]
+
+
+def narrowed(lane: str, said: str) -> str:
+    """As little of a lane as has found something."""
+    last = said.rpartition("\n")[2]
+    return f"pytest {last}" if lane.startswith("pytest ") and last.startswith(lane.removeprefix("pytest ")) else lane

@@ -27,6 +27,7 @@ def huge_kib() -> int:
         return next(int(line.split()[1]) for line in lines if line.startswith("AnonHugePages"))
 
 
+@pytest.mark.long
 def test_memory_is_in_huge_pages_afterwards_and_holds_what_it_held() -> None:
     with memory() as one:
         try:

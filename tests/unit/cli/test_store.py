@@ -18,6 +18,7 @@ from objstore.model.limits import MIB
 from objstore.node import damage, sealed
 from objstore.node.sealed import SealedKV
 from objstore.ports import Write
+from tests.sim.seeds import first_of
 
 TABLES = ("a", "b", sealed.TABLE)
 COUNTED = ("a", "b")
@@ -149,7 +150,7 @@ def test_what_cannot_be_checked_is_not_damaged(tmp_path: Path) -> None:
     assert not damage.is_marked(LocalDisk(tmp_path), "kv") and (tmp_path / "kv").exists()
 
 
-@pytest.mark.parametrize("left", [20, 1000])
+@pytest.mark.parametrize("left", first_of(1, [20, 1000]))
 def test_a_store_cut_anywhere_is_set_aside_or_can_be_written(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, left: int
 ) -> None:

@@ -79,6 +79,7 @@ def test_cluster_and_map_come_back_without_the_store_and_other_keys_do_not() -> 
     live(SimKV([TABLE]), disk, look)
 
 
+@pytest.mark.long
 def test_no_revision_or_lease_is_given_out_twice_though_the_store_was_lost() -> None:
     disk = SimDisk()
     given: list[int] = []

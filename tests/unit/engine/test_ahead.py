@@ -13,6 +13,7 @@ from objstore.wire.messages import RegPages
 from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
+from tests.sim.seeds import first_of
 from tests.unit.engine.test_known import BUCKET, NAMES, add, find, read
 from tests.unit.repair.rig import body
 
@@ -52,7 +53,7 @@ def test_a_page_of_a_replica_that_holds_something_else_is_left(whole: bytes) -> 
     assert sequel(known, NAMES[8]) is None
 
 
-@pytest.mark.parametrize("has_boards", [False, True])
+@pytest.mark.parametrize("has_boards", first_of(1, [False, True]))
 @pytest.mark.parametrize("delimiter", ["", "/"])
 def test_a_walk_waits_for_no_rows_and_shows_what_is_written_ahead_of_it(
     has_boards: bool, delimiter: str, monkeypatch: pytest.MonkeyPatch

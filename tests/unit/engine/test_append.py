@@ -26,6 +26,7 @@ from objstore.model.usage import Use
 from objstore.ports import Buffer
 from objstore.register.change import body_of
 from tests.s3.memory_engine import MemoryEngine, _Random
+from tests.sim.seeds import first_of
 
 
 async def pieces(data: bytes) -> AsyncIterator[Buffer]:
@@ -62,7 +63,7 @@ def with_engine(work: Callable[[MemoryEngine], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("size", [1, 100, 5000, 100_000, 3 << 20, 20 << 20])
+@pytest.mark.parametrize("size", first_of(1, [1, 100, 5000, 100_000, 3 << 20, 20 << 20]))
 def test_ten_thousand_appends_make_few_blobs(size: int) -> None:
     blobs: list[int] = []
     written = 0

@@ -17,6 +17,7 @@ from objstore.model.records import Space
 from objstore.wire.messages import RegScan, RegStale
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
+from tests.sim.seeds import first_of
 from tests.unit.repair.rig import body
 
 OWNERS = tuple(NodeId(f"n{i}") for i in range(5))
@@ -54,7 +55,7 @@ def test_who_is_silent_is_not_waited_for_when_the_others_know_a_newer_layout(sil
     run(main, 1)
 
 
-@pytest.mark.parametrize("do_agree", [True, False])
+@pytest.mark.parametrize("do_agree", first_of(1, [True, False]))
 def test_pages_grow_with_the_tombstones_that_a_list_has_passed(do_agree: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     rounds = 0
 

@@ -16,6 +16,7 @@ from objstore.register.quorum import sparing
 from objstore.wire.messages import Pong
 from tests.sim.cluster import SimCluster, SimNode
 from tests.sim.loop import PROCESS, run
+from tests.sim.seeds import first_of
 from tests.unit.repair.rig import body, get
 
 LATE_S = 0.04  # no hedge helps
@@ -34,7 +35,7 @@ def make_late(machine: SimNode, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("what", ["all", "disk"])
-@pytest.mark.parametrize("late", range(5))
+@pytest.mark.parametrize("late", first_of(1, range(5)))
 def test_requests_stop_waiting_for_it(late: int, what: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with SimCluster(2, nodes=6, repairer_count=1) as sim:

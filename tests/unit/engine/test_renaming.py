@@ -28,6 +28,7 @@ from objstore.model.sealed import BY_CLUSTER
 from objstore.ports import Buffer
 from objstore.register.change import body_of
 from tests.s3.memory_engine import MemoryEngine, _Random
+from tests.sim.seeds import first_of
 
 SMALL, BIG = b"small", bytes(range(256)) * 1000
 NEW = WriteCondition(if_none_match="*")
@@ -342,7 +343,7 @@ def test_a_name_lends_to_no_more_than_can_be_kept() -> None:
     with_engine(work)
 
 
-@pytest.mark.parametrize("away", ["home", "busy"])
+@pytest.mark.parametrize("away", first_of(1, ["home", "busy"]))
 def test_one_object_is_renamed_there_and_back_for_ever(away: str) -> None:
     """Garbage collection looks while it rests, which is nearly always."""
 

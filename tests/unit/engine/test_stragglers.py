@@ -18,6 +18,7 @@ from objstore.ports import Buffer, Payload
 from objstore.wire.messages import FragCommit, FragPut, FragRead, Ping, Reply
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
+from tests.sim.seeds import first_of
 from tests.unit.engine.test_writing import shards_of
 from tests.unit.repair.rig import body, get
 
@@ -129,7 +130,7 @@ def with_rig(case: Callable[[Rig], Coroutine[Any, Any, None]], size: int = 300_0
     run(main, 4)
 
 
-@pytest.mark.parametrize("size", [300_000, 9_000_000])
+@pytest.mark.parametrize("size", first_of(1, [300_000, 9_000_000]))
 def test_writes_go_round_a_straggler_until_it_is_quick_again(size: int) -> None:
     async def case(rig: Rig) -> None:
         await rig.get_to_know()

@@ -29,6 +29,7 @@ from objstore.wire.messages import FragLocate, FragLocated, FragPut, FragWrite, 
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.sim.runner import small_sizes
+from tests.sim.seeds import first_of
 from tests.unit.repair.rig import body
 
 DATA = 4  # shards, of 6: no segment is acknowledged with less than one more
@@ -73,7 +74,7 @@ def test_no_node_has_two_shards_of_a_segment_when_it_is_acknowledged(left: int, 
     run(main, 3)
 
 
-@pytest.mark.parametrize("size", [300_000, 9_000_000])
+@pytest.mark.parametrize("size", first_of(1, [300_000, 9_000_000]))
 @pytest.mark.parametrize("wait_s", [0.0, 6.0])
 def test_what_is_handed_off_survives_the_loss_of_a_zone_and_lies_where_it_will_be_at_home(
     size: int, wait_s: float

@@ -37,6 +37,7 @@ from objstore.wire.messages import (
     RegStale,
     RegState,
 )
+from tests.sim.seeds import first_of
 from tests.unit.node.rig import BITS, Rig, ask, ballot, blob_in, envelope, fetch, run, whole
 from tests.unit.node.test_registers import key
 
@@ -159,7 +160,7 @@ async def cut_power(tasks: list[asyncio.Task[None]]) -> None:
             raise result
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", first_of(15, range(60)))
 def test_a_crash_keeps_every_acknowledged_word(seed: int) -> None:
     async def main() -> None:
         random = Random(seed)

@@ -46,6 +46,7 @@ from objstore.wire.messages import (
     Request,
 )
 from tests.sim.kv import SimKV
+from tests.sim.seeds import first_of
 from tests.unit.node.rig import BITS, Rig, ask, ballot, blob_in, run, whole
 from tests.unit.node.test_crash import Workload
 from tests.unit.node.test_registers import key
@@ -283,7 +284,7 @@ class PatientHistory(History):
         await patiently(lambda: super(PatientHistory, self)._stream(node, fragment))
 
 
-@pytest.mark.parametrize("error", [errno.ENOSPC, errno.EMFILE])
+@pytest.mark.parametrize("error", first_of(1, [errno.ENOSPC, errno.EMFILE]))
 def test_a_change_that_is_refused_once_breaks_no_word(error: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """For want of space or descriptors: the node goes on, and has nothing twice and no place taken."""
 

@@ -113,6 +113,7 @@ def test_every_byte_of_every_row_of_a_node_may_rot() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_a_rotten_index_vouches_for_nothing_but_what_was_written() -> None:
     """For digests rows are read without a look at their seals: so it may say what it likes, but not that it agrees."""
 

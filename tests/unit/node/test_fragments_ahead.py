@@ -18,6 +18,7 @@ from objstore.node.service import NodeService
 from objstore.node.volumes import volume_path
 from objstore.wire.messages import FragDelete, FragList, FragListed, FragLocate, FragLocated, FragVerify, Ok
 from tests.sim.loop import run
+from tests.sim.seeds import first_of
 from tests.unit.node.rig import Rig, ask, level, whole, with_node
 from tests.unit.node.test_fragments import BLOB, P, put
 
@@ -69,7 +70,7 @@ def test_no_rows_wait_where_there_is_little_room() -> None:
     with_node(test, capacity_bytes=32 << 20)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", first_of(10, range(40)))
 def test_what_was_answered_holds_through_power_cuts_and_a_full_index(seed: int) -> None:
     async def main() -> None:
         rig, chance, held = Rig(), Random(seed), set[FragmentId]()

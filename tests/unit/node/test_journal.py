@@ -41,6 +41,7 @@ from objstore.wire.messages import (
 )
 from tests.sim.disk import SimDisk, SimFile
 from tests.sim.kv import SimKV
+from tests.sim.seeds import first_of
 from tests.unit.node.rig import BITS, CLUSTER, Rig, ask, ballot, level, run, with_node
 from tests.unit.node.test_registers import key
 
@@ -175,7 +176,7 @@ class History:
                 assert int.from_bytes(told[place][0][:8], "big") >= time
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", first_of(6, range(25)))
 def test_the_journal_replays_to_the_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With tiny files, so that they rotate and are compacted all the time."""
     monkeypatch.setattr(compaction, "PAUSE_S", 0.0)
@@ -220,7 +221,7 @@ class Moods:
         self.rate = rate
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", first_of(5, range(20)))
 def test_it_does_so_though_changes_are_refused_now_and_then(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also while it is written again, because it was thought to be damaged."""
     monkeypatch.setattr(compaction, "PAUSE_S", 0.0)
@@ -323,7 +324,7 @@ def cut_rig() -> tuple[Rig, CutDisk]:
 
 
 @pytest.mark.parametrize("after", [False, True])
-@pytest.mark.parametrize("event", range(1, 90, 2))
+@pytest.mark.parametrize("event", first_of(11, range(1, 90, 2)))
 def test_a_power_cut_at_any_sync_loses_no_answered_value(
     event: int, after: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,6 +30,7 @@ def questions(rows: dict[bytes, bytes]) -> list[bytes]:
     return sorted({*rows, *(bytes((at,)) for at in range(60, 90))})
 
 
+@pytest.mark.long
 def test_every_byte_of_every_row_may_rot() -> None:
     _, rows = filled()
     keys = questions(rows)

@@ -87,7 +87,7 @@ class Chaos:
         assert listed <= {*self.acked, *self.unknown}
 
 
-@pytest.mark.parametrize("seed", first_of(2, range(5)))
+@pytest.mark.parametrize("seed", first_of(1, range(5)))
 def test_after_any_trouble_all_is_there_and_whole_again(seed: int) -> None:
     async def main() -> None:
         async with MappedCluster(seed, faults=NetworkFaults(loss=0.002)) as sim:

@@ -42,6 +42,7 @@ async def _watched(sim: SimCluster, count: int, size: int = 40_000, **settings: 
     return repaired
 
 
+@pytest.mark.long
 def test_buckets_that_are_deleted_during_a_slow_look_do_not_end_the_term(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with MappedCluster(1) as sim:
@@ -130,6 +131,7 @@ def test_a_budget_that_is_lifted_holds_nothing_back_any_more() -> None:
     run(main, 4)
 
 
+@pytest.mark.long
 def test_a_budget_that_takes_minutes_for_a_window_lets_no_stream_time_out() -> None:
     async def main() -> None:
         async with MappedCluster(7, nodes=7) as sim:

@@ -23,6 +23,7 @@ from objstore.wire.messages import RegAccept, RegRefused
 from tests.sim.checks import held_fragments
 from tests.sim.cluster import SimClock, SimCluster
 from tests.sim.loop import run
+from tests.sim.seeds import first_of
 from tests.unit.repair.rig import MappedCluster
 from tests.unit.repair.test_survey import Looker, check_records, put
 
@@ -60,6 +61,7 @@ def few_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(following, "KEYS_MAX", 40)
 
 
+@pytest.mark.long
 def test_no_partition_is_read_whole_because_more_was_written_meanwhile() -> None:
     async def main() -> None:
         async with MappedCluster(23) as sim, busy(sim) as looker:
@@ -69,6 +71,7 @@ def test_no_partition_is_read_whole_because_more_was_written_meanwhile() -> None
     run(main, 23)
 
 
+@pytest.mark.long
 def test_nor_because_nodes_were_fenced() -> None:
     """As by each change of the layout. It ends what gateways keep; the survey has its digests."""
 
@@ -84,6 +87,7 @@ def test_nor_because_nodes_were_fenced() -> None:
     run(main, 23)
 
 
+@pytest.mark.long
 def test_nor_because_one_look_took_longer_than_nodes_remember(monkeypatch: pytest.MonkeyPatch) -> None:
     """As the reading of a large partition does; then that would never end."""
     monkeypatch.setattr(changed, "KEPT", 150)
@@ -109,6 +113,7 @@ def test_nor_because_one_look_took_longer_than_nodes_remember(monkeypatch: pytes
     run(main, 23)
 
 
+@pytest.mark.long
 def test_lists_of_fragments_are_read_once_however_much_is_stored_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(changed, "KEPT", 20)
     monkeypatch.setattr(following, "LISTEN_S", 0.1)
@@ -148,7 +153,7 @@ def test_lists_of_fragments_are_read_once_however_much_is_stored_meanwhile(monke
     run(main, 23)
 
 
-@pytest.mark.parametrize("backlog_s", [0, 6])
+@pytest.mark.parametrize("backlog_s", first_of(1, [0, 6]))
 def test_a_write_that_one_replica_has_missed_is_found_among_the_others(
     backlog_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -193,6 +198,7 @@ def test_what_a_first_look_has_guessed_is_not_shown_though_nodes_forget_what_has
     run(main, 23)
 
 
+@pytest.mark.long
 def test_nor_though_a_backlog_has_come_since_that_look(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(following, "BACKLOG_KEYS", 16)
 

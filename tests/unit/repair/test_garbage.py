@@ -135,6 +135,7 @@ def test_what_was_deleted_gives_its_space_back_while_repair_is_paused() -> None:
     run(main, 45)
 
 
+@pytest.mark.long
 def test_what_was_replaced_just_now_can_be_read_on_while_something_older_goes() -> None:
     """A register names all that it retired, each with its time: were the delay asked of the oldest only, a reader that
     began before the last overwrite would find its bytes gone (INV-7)."""
@@ -231,6 +232,7 @@ def test_the_breaker_opens_again_after_an_hour() -> None:
     assert breaker.allows(3600.5, 6) and not breaker.allows(3600.6, 1)
 
 
+@pytest.mark.long
 def test_much_garbage_is_not_gone_through_for_each_round(monkeypatch: pytest.MonkeyPatch) -> None:
     """That took half a second of each round with 100,000 deleted objects, and cost a busy leader its lease."""
     for name, value in (("SWEPT_PER_ROUND", 4), ("PER_ROUND", 2), ("PER_ROUND_MIN", 2)):

@@ -30,6 +30,7 @@ from objstore.wire.messages import (
 from tests.sim import cluster
 from tests.sim.cluster import SimCluster, SimNode
 from tests.sim.loop import run
+from tests.sim.seeds import first_of
 from tests.unit.repair import rig
 from tests.unit.repair.acceptors import layout_of, make_world
 from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get, is_full, machine_of
@@ -138,6 +139,7 @@ def test_nodes_that_did_not_answer_are_asked_again_for_the_map_that_they_remembe
     run(main, 8)
 
 
+@pytest.mark.long
 def test_a_node_that_freezes_while_it_catches_up_holds_no_garbage_up() -> None:
     async def main() -> None:
         async with MappedCluster(3) as sim:
@@ -159,7 +161,7 @@ def test_a_node_that_freezes_while_it_catches_up_holds_no_garbage_up() -> None:
     run(main, 3)
 
 
-@pytest.mark.parametrize("kind", [FragList, RegPull])
+@pytest.mark.parametrize("kind", first_of(1, [FragList, RegPull]))
 def test_a_node_that_freezes_during_a_first_look_holds_it_up_only_once(
     kind: type[Request], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -144,7 +144,7 @@ def test_no_list_is_read_of_an_empty_node_and_nothing_missed_that_comes_meanwhil
     run(main, 21)
 
 
-@pytest.mark.parametrize("seed", first_of(3, range(8)))
+@pytest.mark.parametrize("seed", first_of(1, range(8)))
 def test_what_nodes_tell_of_changes_is_what_they_hold(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """While fragments and registers come and go, nodes restart, answers are lost, and more has changed than a node
     remembers."""
@@ -270,6 +270,7 @@ def test_under_load_no_object_ever_looks_damaged() -> None:
     run(main, 22)
 
 
+@pytest.mark.long
 def test_a_new_leader_shows_no_write_on_its_way_as_one_that_replicas_have_missed() -> None:
     async def main() -> None:
         async with MappedCluster(22) as sim:
@@ -441,6 +442,7 @@ def test_parts_of_an_upload_that_is_over_refer_to_nothing_also_when_a_later_read
     run(main, 30)
 
 
+@pytest.mark.long
 def test_heartbeats_get_their_turn_while_many_objects_are_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A million registers once took the loop for seconds at a time: longer than leadership lasts without a beat."""
     loaded: list[int] = [0]

@@ -15,6 +15,7 @@ from objstore.register.change import Decision, Outcome, apply
 from objstore.register.proposer import Send, Target, WriteRound
 from objstore.wire import messages as m
 from tests.sim.loop import run
+from tests.sim.seeds import first_of
 from tests.unit.repair.acceptors import (
     World,
     append,
@@ -230,7 +231,7 @@ def test_a_promise_that_was_forgotten_is_still_kept_by_a_layout_change() -> None
 # --- everything at once ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", first_of(15, range(60)))
 def test_nothing_comes_back_and_nothing_is_lost_while_everything_moves(seed: int) -> None:
     """Two gateways write and delete, two collectors with lazy maps forget, nodes come and go, leaders die, layouts
     change. Who deletes is told what was there: every word must turn up once."""
