@@ -144,11 +144,12 @@ def waiting_for(
     """Members that do not answer but are not given up yet, and for how many more seconds.
 
     unanswered_s: for how long each member that does not answer us has not. One may still have its lease: then it
-    is never declared out, but its shards are rebuilt elsewhere all the same.
+    is never declared out, but its shards are rebuilt elsewhere all the same. One without a share, drained or replaced,
+    is not waited for: its shards have to be written elsewhere even if it returns.
     """
     left: dict[NodeId, float] = {}
     for member in cluster_map.nodes:
-        if member.id not in unanswered_s:
+        if member.id not in unanswered_s or member.id not in cluster_map.newest.layout.nodes:
             continue
         found = health.get(member.id, _NOT_JUDGED_YET)
         absent_s = max(found.absent_s, unanswered_s[member.id])

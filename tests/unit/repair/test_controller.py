@@ -81,6 +81,11 @@ def test_a_silent_member_is_waited_for_until_it_is_given_up() -> None:
     assert waiting_for(a_map(), {}, {b: 1.0}, 10.0) == {b: 9.0}, "a new leader has judged nobody yet"
 
 
+def test_a_member_that_was_replaced_is_not_waited_for() -> None:
+    replaced = msgspec.structs.replace(a_map("BCDEFGH"), nodes=a_map().nodes)
+    assert waiting_for(replaced, health(A="down", B="down"), {NodeId("A"): 3.0, NodeId("B"): 3.0}, 10.0) == {"B": 3.0}
+
+
 def lease(id: str, name: str) -> NodeLease:
     return NodeLease(NodeId(id), name, "z", "127.0.0.1:1", 1, 0, 1, 0, "1")
 
