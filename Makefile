@@ -8,6 +8,8 @@
 PYTHON ?= python3
 SCHEDULES ?= 200000
 SIM_MINUTES ?= 17
+BOARD_MINUTES ?= 3
+CHAOS_SEEDS ?= 2
 VENV := .venv
 BIN := $(VENV)/bin
 export PYTHONDONTWRITEBYTECODE :=  # tests start many processes, and compiled modules start sooner
@@ -37,18 +39,18 @@ clients: $(VENV)/.installed-test
 
 prove: search long
 
-# What goes on for as long as one likes,
+# What goes on for as long as one likes (seeds from 100000 on have boards),
 search: $(VENV)/.installed-test
 	$(BIN)/python -m tests.sim.explorer --schedules $(SCHEDULES) --jobs 2
 	$(BIN)/python -m tests.sim --start 10 --seeds 2190 --jobs 2 --minutes $(SIM_MINUTES)
-	$(BIN)/python -m tests.sim --start 100000 --seeds 200 --jobs 2 --minutes 3  # with boards
+	$(BIN)/python -m tests.sim --start 100000 --seeds 200 --jobs 2 --minutes $(BOARD_MINUTES)
+	$(BIN)/python -m tests.process.chaos --seconds 60 --seed 1 --seeds $(CHAOS_SEEDS)
 
 # and what has an end of its own.
 long: clients
 	$(BIN)/python -m tests.sim --canaries --jobs 2
 	OBJSTORE_LONG=1 $(BIN)/pytest -n 2 --dist worksteal -m "long and not process"
 	OBJSTORE_LONG=1 $(BIN)/pytest -m "long and process"
-	$(BIN)/python -m tests.process.chaos --seconds 60 --seed 1 --seeds 2
 
 $(VENV)/.installed: pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "$(PYTHON) is Python %d.%d; objstore needs 3.11 or newer: make PYTHON=python3.11" % sys.version_info[:2])'
