@@ -169,6 +169,9 @@ class Engine(Protocol):
         """Exactly `length` verified bytes, or an exception, also where their source falls silent: callers set no time
         limit. An encrypted object needs its `sealing`."""
 
+    def peek_data(self, info: ObjectInfo, offset: int, length: int) -> bytes | None:
+        """What `read` gives of an object that is not encrypted. None: it would have to wait."""
+
     async def delete_object(
         self,
         bucket: str,

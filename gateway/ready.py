@@ -1,7 +1,7 @@
-"""Ready answers: a plain read (`gateway.plain`) of which one register tells all, headers or a small object, is answered
-without parser and handler. Where boards vouch for the register that is done in the turn of the loop in which it came,
-and the answer to what comes again is kept: under its very bytes, which then need not be read, or under gist and path
-where it is signed anew each time, as by SDKs.
+"""Ready answers: a plain read (`gateway.plain`) of headers, of an object in its register, or of a few bytes that the
+engine has in its cache, is answered without parser and handler. Where boards vouch for the register that is done in the
+turn of the loop in which it came. If the register tells all, the answer to what comes again is kept: under its very
+bytes, which then need not be read, or under gist and path where it is signed anew each time, as by SDKs.
 
 INV-30: a ready answer is the one that the handler would make now. It is made by the same functions, and follows from
 the request, from who is behind its key, from bucket and object, and from circumstances. The first is the name under
@@ -21,6 +21,7 @@ from xxhash import xxh3_64_intdigest
 
 from gateway.handlers.access import may_always_know, may_always_read
 from gateway.handlers.callers import NOBODY, Caller, known_caller
+from gateway.handlers.downloads import WHOLE_BYTES_MAX
 from gateway.handlers.lifecycle import expiration_in
 from gateway.handlers.responses import SERVER, XML_TYPE, shown_path
 from gateway.plain import Reading
@@ -28,6 +29,7 @@ from gateway.port import Engine
 from gateway.s3 import acls
 from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error, from_model, render_error
+from gateway.s3.ranges import Slice
 from gateway.s3.reads import describe
 from gateway.s3.sigv4 import Auth, check_time
 from gateway.settings import GatewaySettings
@@ -40,6 +42,7 @@ from objstore.model.turnover import Comers, Turnover
 BYTES_MAX: Final = 64 * MIB  # where the settings allow no more
 UNUSED_MS: Final = 30_000  # then an answer makes room for any other: most URLs are signed anew some time
 _OBJECTS_BYTES: Final = 1200  # what Python needs for an answer besides the bytes in it
+_SHORTENING: Final = frozenset(("range", "if-none-match", "if-modified-since"))
 _BEGINNINGS: Final = {
     status: f"HTTP/1.1 {status} {reason}\r\nServer: {SERVER}\r\n"
     for status, reason in ((200, "OK"), (206, "Partial Content"), (304, "Not Modified"))
@@ -154,6 +157,8 @@ class ReadyAnswers:
             found: asyncio.Future[ObjectInfo] = asyncio.get_running_loop().create_future()
             found.set_result(info)
             return Looking(watch.bucket, found)
+        if answer.body and info.blobs:  # the cache has these bytes, and decides for how long
+            return answer
         if self._came_before(request, asked):
             self._keep(request, answer, watch, now_ms)
         elif self._gists.came_before(xxh3_64_intdigest(name.encode())):
@@ -166,8 +171,10 @@ class ReadyAnswers:
     def of(self, asked: Reading, bucket: BucketInfo, info: ObjectInfo) -> Answer | None:
         """To a read that is allowed. None: it has to be handled."""
         target, is_get = asked.target, asked.method == "GET"
-        if info.sealed is not None or (is_get and (len(info.data) < info.size or "content-type" not in info.headers)):
+        if info.sealed is not None or (is_get and "content-type" not in info.headers):
             return None
+        if is_get and info.size > WHOLE_BYTES_MAX and info.blobs and _SHORTENING.isdisjoint(asked.headers):
+            return None  # nearly always too long: that is not worth finding out
         expiration = expiration_in(bucket, info, self._settings.lifecycle_day_ms)
         try:
             status, headers, wanted = describe(info, asked.headers, target.query, expiration)
@@ -175,17 +182,24 @@ class ReadyAnswers:
             return None
         if not "".join([*headers, *headers.values()]).isprintable():
             return None
+        body = self._body(info, wanted) if is_get and wanted is not None else b""
+        if body is None:
+            return None
         head = _BEGINNINGS[status] + "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-        body, length = b"", 0
+        length = 0
         if wanted is not None:
             length = wanted.length
             head += f"Content-Length: {length}\r\n"
-            if is_get:
-                body = info.data[wanted.offset : wanted.offset + length]
         return Answer(
             asked.auth, asked.caller, head, body, asked.operation.value, asked.headers.get("x-forwarded-for", ""),
             asked.method, shown_path(target.path), status, length,
         )  # fmt: skip
+
+    def _body(self, info: ObjectInfo, wanted: Slice) -> bytes | None:
+        """None: it is not at hand, or so long that a slow client has to stay in flight for it."""
+        if info.blobs and wanted.length > WHOLE_BYTES_MAX:
+            return None
+        return self._engine.peek_data(info, wanted.offset, wanted.length)
 
     def of_missing(self, asked: Reading, bucket: BucketInfo, missing: BaseException) -> Answer | None:
         """As `of`, where `head_object` has raised."""

@@ -73,6 +73,7 @@ class Operations:
         self.amend_object = objects.amend
         self.renew_object = Renewals(keys, self._buckets, objects).renew
         self.read = objects.read
+        self.peek_data = objects.peek
         self.delete_object = objects.delete
         self.listed = Listed(self._buckets, registers.still).get
         self.list_objects = lists.objects

@@ -372,6 +372,14 @@ class Objects:
         if sent != length:
             raise QuorumLost(f"{sent} of {length} bytes could be read")
 
+    def peek(self, info: ObjectInfo, offset: int, length: int) -> bytes | None:
+        """What `read` gives of a version that is not encrypted. None: it would have to wait."""
+        assert info.sealed is None and 0 <= offset and 0 <= length and offset + length <= info.size
+        if info.blobs:
+            return self._reader.peek(info.blobs, offset, length)
+        is_here = len(info.data) == info.size  # not at the origin of a migration
+        return info.data[offset : offset + length] if is_here else None
+
     async def delete(
         self,
         bucket_name: str,

@@ -102,45 +102,71 @@ class BlobReader:
                     fetch.buffers.cancel()
                 await asyncio.gather(*[fetch.buffers for fetch in coming], return_exceptions=True)
 
+    def peek(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> bytes | None:
+        """What `read` would give, as a copy. None: not all of it is in the cache."""
+        found: list[Buffer] = []
+        for piece in segment_ranges(blobs, offset, length):
+            for start, end, _ in _parts(piece.blob, piece.segment, piece.offset, piece.offset + piece.length):
+                held, _ = self._look_up(piece.blob, piece.segment, start, end, length)
+                if held is None:
+                    return None
+                found += held
+        if len(data := b"".join(found)) < length:  # blobs end too soon: who reads them is told
+            return None
+        self.sources["cache"] += length
+        return data
+
     def _fetches(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> Iterator[_Fetch]:
         """Each begins when it is asked for. Whole stripes where the range allows."""
-        loop, is_first = asyncio.get_running_loop(), True
+        is_first = True
         for piece in segment_ranges(blobs, offset, length):
             source: SegmentSource | None = None
             blob, batch_bytes = piece.blob, _batch_bytes(piece.blob)
             start, stop = piece.offset, piece.offset + piece.length
-            is_short = self._shares and length <= SHORT_CELLS * blob.cell_size
             while start < stop:
-                number, skipped = divmod(start, batch_bytes)
-                end = narrow_end = min(stop, start - skipped + batch_bytes)
-                batch, wide_bytes = (blob.id, piece.segment, number), 0
-                held, cells = self._cache.find(batch, loop.time()), list[_Cell]()
-                is_whole = _is_whole(blob, piece.segment, start, end)
-                if held is None and is_short and not is_whole:
-                    cells = _cells(blob, piece.segment, start, end)
-                    held, skipped = self._find_all(cells, loop.time()), start - cells[0].start
+                end = min(stop, start - start % batch_bytes + batch_bytes)
+                held, cells = self._look_up(blob, piece.segment, start, end, length)
                 if held is not None:
-                    buffers: asyncio.Future[Sequence[Buffer]] = loop.create_future()
-                    buffers.set_result(list(cut(held, skipped, end - start)))
                     self.sources["cache"] += end - start
+                    fetch = _Fetch(_done(held), 0)
                 else:
                     source = source or SegmentSource(self._peers, self._backlog, self._report, blob, piece.segment)
-                    coming = self._coming.get(batch)
-                    if cells:
-                        buffers = loop.create_task(self._fetch_cells(source, cells, start, end))
-                    elif coming and is_whole:  # less would wait in a line for more than it needs
-                        self._cache.note(batch, end - start, loop.time())
-                        buffers = loop.create_task(self._join(coming, source, start, end))
-                        wide_bytes = max(0, coming.length - batch_bytes)  # it may be the last to hold them
-                    else:
-                        end = end if is_first else self._widened(source, end, stop)  # the first byte waits for no more
-                        buffers, wide_bytes = self._begin(source, start, end), end - narrow_end
+                    # The first byte waits for no more than a batch.
+                    fetch, end = self._missed(source, cells, start, end, end if is_first else stop)
                 start, is_first = end, False
-                yield _Fetch(buffers, wide_bytes)
+                yield fetch
 
-    def _find_all(self, cells: Sequence[_Cell], now: float) -> Sequence[Buffer] | None:
+    def _look_up(
+        self, blob: BlobRef, segment: int, start: int, end: int, read_bytes: int
+    ) -> tuple[Sequence[Buffer] | None, Sequence[_Cell]]:
+        """Bytes [start, end) of one batch, if they are kept; and their cells, if a read of `read_bytes` keeps such."""
+        now, (number, skipped) = asyncio.get_running_loop().time(), divmod(start, _batch_bytes(blob))
+        if (held := self._cache.find((blob.id, segment, number), now)) is not None:
+            return list(cut(held, skipped, end - start)), ()
+        if not self._shares or read_bytes > SHORT_CELLS * blob.cell_size or _is_whole(blob, segment, start, end):
+            return None, ()
+        cells = _cells(blob, segment, start, end)
         found = [self._kept_cells.find(cell.name, now) for cell in cells]
-        return [buffer for held in found for buffer in held or ()] if all(found) else None
+        if not all(found):
+            return None, cells
+        buffers = [buffer for held in found for buffer in held or ()]
+        return list(cut(buffers, start - cells[0].start, end - start)), cells
+
+    def _missed(
+        self, source: SegmentSource, cells: Sequence[_Cell], start: int, end: int, stop: int
+    ) -> tuple[_Fetch, int]:
+        """The fetch of bytes [start, end) of one batch, and where it ends: it may take further ones, up to `stop`."""
+        loop, batch_bytes = asyncio.get_running_loop(), _batch_bytes(source.ref)
+        if cells:
+            return _Fetch(loop.create_task(self._fetch_cells(source, cells, start, end)), 0), end
+        batch = source.ref.id, source.segment, start // batch_bytes
+        coming = self._coming.get(batch)
+        if coming and _is_whole(source.ref, source.segment, start, end):  # less would wait for more than it needs
+            self._cache.note(batch, end - start, loop.time())
+            wide_bytes = max(0, coming.length - batch_bytes)  # it may be the last to hold them
+            return _Fetch(loop.create_task(self._join(coming, source, start, end)), wide_bytes), end
+        wide_end = self._widened(source, end, stop)
+        return _Fetch(self._begin(source, start, wide_end), wide_end - end), wide_end
 
     def _widened(self, source: SegmentSource, end: int, stop: int) -> int:
         """Where a fetch ends whose first batch ends at `end`: before one that is kept or coming, `stop` at most."""
@@ -161,7 +187,8 @@ class BlobReader:
     def _begin(self, source: SegmentSource, start: int, end: int) -> asyncio.Task[Sequence[Buffer]]:
         """A `_fetch` that others may join."""
         task = asyncio.create_task(self._fetch(source, start, end))
-        if self._shares and (whole := [batch for _, _, batch in _parts(source, start, end) if batch]):
+        parts = _parts(source.ref, source.segment, start, end)
+        if self._shares and (whole := [batch for _, _, batch in parts if batch]):
             self._coming.update(dict.fromkeys(whole, _Coming(task, source.in_trouble, start, end - start)))
             task.add_done_callback(lambda _: [self._coming.pop(batch) for batch in whole])
         return task
@@ -186,7 +213,7 @@ class BlobReader:
         if end - start >= batch_bytes:
             self._in_time = int((end - start) * WIDE_S / max(now - began, _LEAST_S))
         found: list[Buffer] = []
-        for at, stop, batch in _parts(source, start, end):
+        for at, stop, batch in _parts(source.ref, source.segment, start, end):
             some = buffers if stop - at == end - start else list(cut(buffers, at - start, stop - at))
             found += await self._offer(self._cache, batch, some, now) if batch else some
         return found
@@ -240,13 +267,18 @@ class BlobReader:
         await asyncio.gather(*self._reports, return_exceptions=True)
 
 
-def _parts(source: SegmentSource, start: int, end: int) -> Iterator[tuple[int, int, Batch | None]]:
+def _done(buffers: Sequence[Buffer]) -> asyncio.Future[Sequence[Buffer]]:
+    future: asyncio.Future[Sequence[Buffer]] = asyncio.get_running_loop().create_future()
+    future.set_result(buffers)
+    return future
+
+
+def _parts(blob: BlobRef, segment: int, start: int, end: int) -> Iterator[tuple[int, int, Batch | None]]:
     """Bytes [start, end) of a segment, batch by batch: from, to, and which one it is if that is all of it."""
-    batch_bytes = _batch_bytes(source.ref)
+    batch_bytes = _batch_bytes(blob)
     for begin in range(start - start % batch_bytes, end, batch_bytes):
         at, stop = max(start, begin), min(end, begin + batch_bytes)
-        is_whole = _is_whole(source.ref, source.segment, at, stop)
-        yield at, stop, (source.ref.id, source.segment, begin // batch_bytes) if is_whole else None
+        yield at, stop, (blob.id, segment, begin // batch_bytes) if _is_whole(blob, segment, at, stop) else None
 
 
 def _cells(blob: BlobRef, segment: int, start: int, end: int) -> list[_Cell]:

@@ -40,6 +40,7 @@ class MemoryEngine(Operations):
         """`boards`: registers can be read without waiting, as where nodes are on the same machine."""
         blobs = MemoryBlobs()
         self.stored = blobs.bytes  # as they lie there
+        self.cached = blobs.cached
         clock = SystemClock()
         registers = cast(Registers, MemoryRegisters(clock, boards=boards))
         super().__init__(registers, cast(BlobWriter, blobs), cast(BlobReader, blobs), clock, _Random(), usage)
@@ -150,6 +151,7 @@ class MemoryBlobs:
 
     def __init__(self) -> None:
         self.bytes: dict[BlobId, bytes] = {}
+        self.cached: set[BlobId] = set()  # those that were read
 
     def need_room(self) -> None:
         return None
@@ -166,8 +168,14 @@ class MemoryBlobs:
         for ref in blobs:
             self.bytes.pop(ref.id, None)
 
+    def peek(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> bytes | None:
+        if not self.cached.issuperset(ref.id for ref in blobs):
+            return None
+        return b"".join(self.bytes[ref.id] for ref in blobs)[offset : offset + length]
+
     async def read(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> AsyncIterator[Buffer]:
         for ref in blobs:
+            self.cached.add(ref.id)
             view = memoryview(self.bytes[ref.id])[offset : offset + length]
             for start in range(0, len(view), READ_CHUNK):
                 yield view[start : start + READ_CHUNK]

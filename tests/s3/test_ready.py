@@ -7,6 +7,7 @@ import contextlib
 import http.client
 import json
 import logging
+import os
 import re
 import select
 import socket
@@ -20,6 +21,7 @@ import pytest
 
 from gateway import ready
 from gateway.app import Gateway
+from gateway.handlers.downloads import WHOLE_BYTES_MAX
 from objstore.adapters.randomness import SystemRandom
 from objstore.engine.identities import Identities
 from objstore.model import turnover
@@ -390,14 +392,31 @@ def test_what_is_public_is_ready_unless_that_depends_on_circumstances(rig: Rig) 
     assert not rig.becomes_ready(rig.request(f"{rig.world.url}/mine/127.0.0.1"))
 
 
-def test_what_is_encrypted_or_lies_in_fragments_or_comes_with_a_body_is_handled(rig: Rig) -> None:
+def test_what_is_encrypted_or_long_or_comes_with_a_body_is_handled(rig: Rig) -> None:
     assert not rig.becomes_ready(rig.request(more="Content-Length: 2\r\n") + b"ab")
     assert not rig.gateway.running._server.gateway._ready._answers, "its head alone would be taken for all of it"
     rig.s3.put_object(**X, Body=b"one", ServerSideEncryption="AES256")
     assert not rig.becomes_ready(rig.request())
-    rig.s3.put_object(**X, Body=bytes(40_000))
-    assert not rig.becomes_ready(rig.request())
-    assert rig.becomes_ready(rig.request(method="HEAD"))
+    rig.s3.put_object(**X, Body=bytes(WHOLE_BYTES_MAX + 2))
+    assert not rig.becomes_ready(rig.request()) and not rig.becomes_ready(rig.request(more="Range: bytes=1-\r\n"))
+    assert rig.becomes_ready(rig.request(method="HEAD")) and rig.becomes_ready(rig.request(more="If-None-Match: *\r\n"))
+
+
+@pytest.mark.parametrize("boards", [True, False])
+@pytest.mark.parametrize(("size", "more"), [(WHOLE_BYTES_MAX, ""), (1 << 20, "Range: bytes=70000-70099\r\n")])
+def test_a_few_bytes_of_fragments_are_ready_while_the_cache_has_them(
+    rig: Rig, size: int, more: str, boards: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rig.engine.registers, "boards", boards)
+    request = rig.request(more=more)
+    for _ in range(2):
+        data = os.urandom(size)
+        rig.s3.put_object(**X, Body=data)
+        assert all([rig.becomes_ready(request) for _ in range(3)])
+        assert rig.ask(request).body == (data[70_000:70_100] if more else data)
+    rig.engine.cached.clear()
+    before = rig.handled
+    assert rig.ask(request).status < 400 and rig.handled == before + 1, "no second copy is kept with the answer"
 
 
 @pytest.mark.parametrize(

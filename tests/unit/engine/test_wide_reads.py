@@ -267,7 +267,23 @@ def test_any_short_range_is_right_whatever_is_kept_of_it(with_rig: Callable[[Cas
         for _ in range(300):
             reach = chance.choice((30, 200, 3 * CELL))
             offset = min(SIZE - 1, chance.choice((BATCH, SEGMENT, SIZE)) + chance.randint(-reach, reach // 2))
-            await rig.read(offset, chance.randint(1, min(reach, SIZE - offset)))
+            length = chance.randint(1, min(reach, SIZE - offset))
+            peeked = rig.reader.peek(rig.blobs, offset, length)
+            assert peeked == (None if await rig.read(offset, length) else rig.data[offset : offset + length])
         assert rig.reader.sources["cache"] > rig.reader.sources["nodes"]
+
+    with_rig(case)
+
+
+def test_a_peek_finds_whole_batches_too_and_counts_only_what_it_gives(with_rig: Callable[[Case], None]) -> None:
+    async def case(rig: Rig) -> None:
+        for _ in range(2):
+            assert await rig.read(SEGMENT - BATCH, 2 * BATCH) == [1, 1]
+            await asyncio.sleep(0.1)  # or the next would join a fetch that has just ended
+        before = rig.reader.sources["cache"]
+        assert rig.reader.peek(rig.blobs, SEGMENT - 10, 20) == rig.data[SEGMENT - 10 : SEGMENT + 10]
+        assert rig.reader.peek(rig.blobs, SEGMENT + BATCH - 10, 20) is None
+        assert rig.reader.peek(rig.blobs, SIZE, 1) is None
+        assert rig.reader.sources["cache"] == before + 20
 
     with_rig(case)
