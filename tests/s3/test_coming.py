@@ -9,11 +9,10 @@ import time
 import pytest
 
 from gateway.coming import BYTES_MAX
-from tests.s3 import test_ready
-from tests.s3.test_ready import Rig
+from tests.s3.rig import Rig
+from tests.s3.rig import rig as rig
 from tests.s3.test_unparsed import eventually, hold_puts, stored, write
 
-rig = test_ready.rig
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 

@@ -9,10 +9,9 @@ from typing import Any
 import pytest
 
 from gateway.ready import ReadyAnswers
-from tests.s3 import test_ready
-from tests.s3.test_ready import FORGED, Rig, X
-
-rig = test_ready.rig
+from tests.s3.rig import Rig, X
+from tests.s3.rig import rig as rig
+from tests.s3.test_ready import FORGED
 
 
 def presigned(rig: Rig, number: int, method: str = "GET", more: str = "", **parameters: str) -> bytes:

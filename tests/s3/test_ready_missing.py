@@ -7,8 +7,8 @@ import logging
 import pytest
 
 from gateway.ready import Answer
-from tests.s3.test_ready import Heard, Rig, X, set_policy
-from tests.s3.test_ready import rig as rig
+from tests.s3.rig import Heard, Rig, X, set_policy
+from tests.s3.rig import rig as rig
 
 LOGGED = ("msg", "access_key", "operation", "status", "error", "bytes_out")
 

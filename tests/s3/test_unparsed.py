@@ -19,12 +19,12 @@ import pytest
 
 from gateway.app import BODY_BYTES_MAX
 from gateway.handlers.responses import Whole
-from tests.s3 import test_ready
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY
-from tests.s3.test_ready import RULES, Heard, Rig, X, set_policy
+from tests.s3.rig import Heard, Rig, X, set_policy
+from tests.s3.rig import rig as rig
+from tests.s3.test_ready import RULES
 from tests.s3.wire import Wire
 
-rig = test_ready.rig
 LARGE = random.Random(1).randbytes(12 << 20)  # more than sockets hold
 
 
