@@ -184,7 +184,7 @@ class Transport(Protocol):
         self, address: str, request: Request, payload: Buffer = b"", *, timeout_s: float
     ) -> tuple[Reply, bytes | memoryview]:
         """Raises Unreachable or DeadlineExceeded (outcome unknown), or the error the other side answered
-        (a class of `model.errors.CODES`)."""
+        (a class of `model.errors.CODES`). Shards that queue on a full network may get more than `timeout_s`."""
 
     def send(self, address: str, request: Request, payload: Buffer, *, timeout_s: float, told: Told) -> None:
         """As `call`, without a task that waits: `told` gets the answer or the error; once, and not before this returns.

@@ -1,14 +1,14 @@
 """The client side of RPC: one pipelined connection per address, made when it is first needed; by the local socket of a
-process on this machine where it has one (`sockets`). To another machine there is a second one for shards: they fill a
-network for a second or more, and behind them rounds on registers would be late, and a node that is asked whether it
-lives would seem dead.
+process on this machine where it has one (`sockets`). To another machine shards have two more, one for each way: they
+fill a network for a second or more, and behind them rounds on registers would be late, a node that is asked whether it
+lives would seem dead, and the few bytes that ask for a shard, or say that one is stored, would wait for megabytes.
 
 A call is one entry in the table of its connection: no task, no timer of its own (a connection has one timer, set
 to its earliest deadline). Nothing is retried here; whoever calls knows whether a repetition is safe.
 
-Invariants: every call ends, by its deadline at the latest; when a connection breaks all its calls end at once; a
-reply that comes after its call has ended is dropped, and the connection goes on; a request that has not left by
-its deadline never does, unless its payload is in shared memory.
+Invariants: every call ends, by its deadline at the latest, or GRACE_S after it where shards queue on a full network;
+when a connection breaks all its calls end at once; a reply that comes after its call has ended is dropped, and the
+connection goes on; a request that has not left when its time is over never does, unless it lies in shared memory.
 """
 
 from __future__ import annotations
@@ -28,12 +28,15 @@ from objstore.model.limits import CONNECT_TIMEOUT_S, KIB
 from objstore.ports import BLOCK, Told
 from objstore.rpc import arena
 from objstore.rpc.link import Link, keep_freed_blocks
-from objstore.rpc.sockets import connect_locally, is_local, split_address
+from objstore.rpc.sockets import connect_locally, flow_of, is_local, split_address
 from objstore.wire.connection import NONCE_BYTES, Connection, Established, Event, NotUnderstood, ReplyReceived, Side
 from objstore.wire.frames import Buffer, id_of
 from objstore.wire.messages import ErrorReply, InRoom, Named, Ok, Reply, Request, Shared
 
-BULK_BYTES_MIN: Final = 32 * KIB  # of a shard in one message, from which on it takes the second connection
+BULK_BYTES_MIN: Final = 32 * KIB  # of a shard in one message, from which on it takes a connection for shards
+LOOK_S: Final = 0.5  # between looks at whether they queue there
+QUEUED_S: Final = 3.0  # for so long after such a look none is late,
+GRACE_S: Final = 20.0  # unless it is so long over its deadline
 CALLS_MAX: Final = 16_384  # waiting on one connection
 _TIMER_SLACK_S: Final = 0.001  # timers of some loops fire up to a millisecond early
 _OFFER_S: Final = 60.0  # nobody waits for it
@@ -41,7 +44,7 @@ _OFFER_S: Final = 60.0  # nobody waits for it
 logger = logging.getLogger(__name__)
 
 _Answer = tuple[Reply, bytes | memoryview]
-_BULK: Final = " bulk"  # a lane is an address, with this after it for its second connection
+_IN, _OUT = "in", "out"
 
 
 class TcpTransport:
@@ -122,7 +125,7 @@ class TcpTransport:
 
     async def _connect(self, lane: str, deadline: float) -> _ClientLink:
         """A new connection, by an attempt that all calls in this lane share."""
-        address = lane.removesuffix(_BULK)
+        address, _, _ = lane.partition(" ")
         if self._closed:
             raise Unreachable(f"{address} was not asked: this side was closed")
         loop = asyncio.get_running_loop()
@@ -159,7 +162,8 @@ class TcpTransport:
         loop = asyncio.get_running_loop()
         host, port = split_address(address)
         connection = Connection(Side.CLIENT, self._secret, self.cluster_id, os.urandom(NONCE_BYTES))
-        link = _ClientLink(lane, connection, self._links, self._calls_max, is_local=sock is not None)
+        kind = _ClientLink if lane == address else _ShardLink
+        link = kind(lane, connection, self._links, self._calls_max, is_local=sock is not None)
         try:
             if sock is not None:
                 await loop.create_unix_connection(lambda: link, sock=sock)
@@ -173,8 +177,9 @@ class TcpTransport:
 
 
 def _lane(address: str, request: Request, payload: Buffer) -> str:
+    """The name of a connection: the address, and after a space the way of its shards."""
     has_shard = type(request) is Named and request.sealed and (request.answer_bytes or len(payload)) >= BULK_BYTES_MIN
-    return address + _BULK if has_shard and not is_local(address) else address
+    return f"{address} {_OUT if payload else _IN}" if has_shard and not is_local(address) else address
 
 
 class _ClientLink(Link):
@@ -186,7 +191,7 @@ class _ClientLink(Link):
         super().__init__(connection)
         self.established: asyncio.Future[None] = self.loop.create_future()
         self._lane = lane
-        self._address = lane.removesuffix(_BULK)
+        self._address, _, self._way = lane.partition(" ")
         self._links = links
         self._calls_max = calls_max
         self._calls: dict[int, tuple[Told, float]] = {}  # by request id, with the deadline
@@ -312,14 +317,50 @@ class _ClientLink(Link):
     def _expire(self) -> None:
         self._timer, self._timer_at = None, float("inf")
         now = self.loop.time() + _TIMER_SLACK_S
-        for id in [id for id, (_, deadline) in self._calls.items() if deadline <= now]:
+        for id in [id for id, (_, deadline) in self._calls.items() if self._due(deadline) <= now]:
             told, _ = self._calls.pop(id)
             told(DeadlineExceeded(f"{self._address}: no answer before the deadline of this call"), b"")
         if self.paused:  # who does not read would find all of them later, and they would take memory until then
             wanted = self._calls.keys() | self._lent.keys()
             self.queue = deque([one for one in self.queue if id_of(cast(bytes, one[0][0])) in wanted])
         if self._calls:
-            self._set_timer(min(deadline for _, deadline in self._calls.values()))
+            self._set_timer(self._due(min(deadline for _, deadline in self._calls.values())))
+
+    def _due(self, deadline: float) -> float:
+        return deadline
+
+
+class _ShardLink(_ClientLink):
+    """Beside a hundred downloads a connection gets a hundredth of a full network, however little is sent on it. Shards
+    that queue there are not late; to give them up would waste what has arrived, and send it again the same way.
+
+    So they have more time while their bytes are seen to queue and to move, and those of another node too: a node
+    that is slow alone is better gone round, and to one that hangs, or is cut off, nothing moves."""
+
+    _passed: int | None = None  # bytes, at the last look; None: no others were under way
+    _queued_until = _spared_until = 0.0  # by the clock of the loop
+
+    def _set_timer(self, at: float) -> None:
+        super()._set_timer(min(at, self.loop.time() + LOOK_S))
+
+    def _expire(self) -> None:
+        now, before, self._passed = self.loop.time(), self._passed, self._look()
+        if before is not None and self._passed is not None and self._passed > before:
+            self._queued_until = now + QUEUED_S
+            others = [link for link in self._links.values() if link._address != self._address]
+            if any([isinstance(link, _ShardLink) and now < link._queued_until for link in others]):
+                self._spared_until = self._queued_until
+        super()._expire()
+
+    def _look(self) -> int | None:
+        assert self.transport is not None
+        flow = flow_of(self.transport.get_extra_info("socket"))
+        if self._way == _IN:
+            return flow.received if self.connection.mid_frame else None
+        return flow.delivered if flow.is_sending else None
+
+    def _due(self, deadline: float) -> float:
+        return max(deadline, min(self._spared_until, deadline + GRACE_S))
 
 
 def _end(future: asyncio.Future[_Answer], reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:

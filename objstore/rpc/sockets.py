@@ -13,7 +13,7 @@ import socket
 import struct
 import sys
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from objstore.model.errors import InvalidRequest
 
@@ -25,6 +25,7 @@ _PROBES: Final = 2
 _LOCAL_BACKLOG: Final = 128
 _LOCAL_SEND_BYTES: Final = 1 << 20  # wait in a local socket; with the 200 KiB of Linux the two sides take turns
 _PEER: Final = struct.Struct("3i")  # process, user and group of who listens
+_TCP_INFO: Final = struct.Struct("=24xI92xQQ8xI")  # of linux/tcp.h: unacked, bytes_acked, bytes_received, notsent_bytes
 
 
 def split_address(address: str) -> tuple[str, int]:
@@ -100,6 +101,26 @@ def _local_name(address: str) -> str | None:
     except ValueError:  # a name, which may stand for several addresses
         return None
     return f"\0objstore/{join_address(host, port)}" if is_loopback and sys.platform == "linux" else None
+
+
+class Flow(NamedTuple):
+    """Of a TCP connection; bytes since it began."""
+
+    delivered: int = 0  # acknowledged by the other machine
+    received: int = 0
+    is_sending: bool = False  # it holds more that are not
+
+
+def flow_of(sock: socket.socket | None) -> Flow:
+    """Nothing moves where the system does not tell, and on a socket that has ended."""
+    if sock is None or sys.platform != "linux":
+        return Flow()
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        unacknowledged, delivered, received, unsent = _TCP_INFO.unpack(info)
+    except (OSError, struct.error):
+        return Flow()
+    return Flow(delivered, received, bool(unacknowledged or unsent))
 
 
 def tune(sock: socket.socket) -> None:

@@ -4,6 +4,7 @@ one that is full."""
 from __future__ import annotations
 
 import contextlib
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -162,6 +163,38 @@ def test_a_gateway_whose_link_is_full_for_long_fails_no_request(cluster: NetClus
         with ThreadPoolExecutor(len(datas), initializer=cluster.network.enter) as pool:
             assert all(pool.map(put_and_get, datas))
     nothing_failed(load)
+
+
+@pytest.mark.long
+def test_uploads_succeed_beside_downloads_that_take_nearly_all_of_the_link(cluster: NetCluster) -> None:
+    """Each connection to a node gets a fiftieth, so that its shards take several times as long as a node may."""
+    popular, is_over = content("popular", 1 << 20), threading.Event()
+    datas = {f"new{number}": content(f"new{number}", 8 << 20) for number in range(2)}
+
+    def download() -> None:
+        with contextlib.closing(cluster.client("g1")) as client:
+            while not is_over.is_set():
+                assert client.request("GET", "/downloads/popular").body == popular
+
+    def put_and_get(key: str, data: bytes) -> None:
+        with contextlib.closing(cluster.client("g1")) as one, contextlib.closing(cluster.client("g2")) as other:
+            one.put("downloads", key, data)
+            assert other.request("GET", f"/downloads/{key}").body == data
+
+    with contextlib.closing(cluster.client("g1")) as first:
+        cluster.network.inside(lambda: first.create_bucket("downloads"))
+        cluster.network.inside(lambda: put_and_get("popular", popular))
+        for _ in range(5):  # into the cache: else the downloads would wait in line
+            cluster.network.inside(lambda: first.request("GET", "/downloads/popular"))
+    with cluster.network.narrowed("g1", 100), ThreadPoolExecutor(42, initializer=cluster.network.enter) as pool:
+        downloads = [pool.submit(download) for _ in range(40)]
+        try:
+            time.sleep(2)
+            list(pool.map(put_and_get, datas, datas.values()))
+        finally:
+            is_over.set()
+    for one in downloads:
+        one.result()
 
 
 @pytest.mark.long

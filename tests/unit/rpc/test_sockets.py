@@ -141,7 +141,7 @@ def test_on_a_network_small_calls_do_not_wait_behind_shards(run: Run, host: str)
             await call(write, b"small")
             go_on.set()
             await shards
-            assert len(transport._links) == (2 if host == "localhost" else 1)
+            assert len(transport._links) == (3 if host == "localhost" else 1)
         assert not transport._links
 
     run(main())
