@@ -1,6 +1,6 @@
 # make demo    one minute: a cluster, killed nodes, repair, every byte compared. Leaves nothing behind.
 # make test    formatting, lint, types, all tests but the long ones.
-# make clients the libraries of S3 clients that tests run, into build/clients; make test does it.
+# make clients the libraries of S3 clients that tests run, into build/clients; make prove does it.
 # make prove   the long search for what tests miss (an hour or more): simulated clusters, register schedules,
 #              planted bugs that must be found, chaos on real processes. Each failure prints how to replay it.
 # All need Python 3.11 or newer and nothing else; packages come from wherever pip is configured to look.
@@ -21,7 +21,7 @@ demo: $(VENV)/.installed
 	$(BIN)/objstore demo
 
 # What starts clusters of real processes runs alone: two at once would tell of the machine and not of the code.
-test: lint clients
+test: lint
 	$(BIN)/pytest -n 2 --dist worksteal -m "not process and not long"
 	$(BIN)/pytest -m "process and not long"
 

@@ -23,7 +23,7 @@ REGRESSIONS = {
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", SEEDS[::AT_A_TIME])
+@pytest.mark.parametrize("first", first_of(1, list(SEEDS[::AT_A_TIME])))
 def test_faulty_runs_keep_the_promises(first: int, capfd: pytest.CaptureFixture[str]) -> None:
     bad = search(SEEDS[first : first + AT_A_TIME], jobs=1, minutes=0, twice=False)
     assert not bad, capfd.readouterr().out

@@ -1,4 +1,5 @@
-"""One cluster of real processes for all clients, a bucket for each test."""
+"""One cluster of real processes for all clients, a bucket for each test. Tests whose client has to be fetched first
+(`prepare`) are `long`."""
 
 from __future__ import annotations
 

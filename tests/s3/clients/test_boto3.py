@@ -5,15 +5,17 @@ from __future__ import annotations
 import pytest
 
 from tests.s3.clients.programs import Client, Job, library, python_jobs
+from tests.sim.seeds import first_of
 
 
-@pytest.fixture(params=["1.35", "newest"])
+@pytest.fixture(params=first_of(1, ["newest", "1.35"]))
 def boto3(client: Client, request: pytest.FixtureRequest) -> Job:
     return python_jobs(
         client, "boto3_jobs.py", None if request.param == "newest" else library(f"boto3-{request.param}")
     )
 
 
+@pytest.mark.long
 def test_versions_are_those_that_are_meant(client: Client) -> None:
     assert python_jobs(client, "boto3_jobs.py", library("boto3-1.35"))("version").startswith("1.35.")
     assert tuple(map(int, python_jobs(client, "boto3_jobs.py")("version").split("."))) >= (1, 36)

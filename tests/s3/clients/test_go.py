@@ -7,6 +7,8 @@ import pytest
 from tests.s3.clients.prepare import GO, GO_BUILD
 from tests.s3.clients.programs import Client, Job, compile_jobs, library, program
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def jobs(tmp_path_factory: pytest.TempPathFactory) -> str:

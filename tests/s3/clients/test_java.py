@@ -9,6 +9,8 @@ import pytest
 from tests.s3.clients.prepare import JAVA
 from tests.s3.clients.programs import Client, Job, compile_jobs, library, program
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def class_path(tmp_path_factory: pytest.TempPathFactory) -> str:
@@ -28,7 +30,6 @@ def test_objects(java: Job) -> None:
     java("objects")
 
 
-@pytest.mark.long
 def test_transfer_manager(java: Job) -> None:
     java("transfer")
 
@@ -37,11 +38,9 @@ def test_presigned_urls(java: Job) -> None:
     java("presign")
 
 
-@pytest.mark.long
 def test_listing(java: Job) -> None:
     java("listing")
 
 
-@pytest.mark.long
 def test_conditions_and_copies(java: Job) -> None:
     java("conditions")

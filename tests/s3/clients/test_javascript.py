@@ -8,6 +8,8 @@ import pytest
 
 from tests.s3.clients.programs import Client, Job, javascript_jobs, make_role
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def javascript(client: Client) -> Job:

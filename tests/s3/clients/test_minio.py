@@ -6,6 +6,8 @@ import pytest
 
 from tests.s3.clients.programs import Client, Job, library, python_jobs
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def minio(client: Client) -> Job:

@@ -9,6 +9,8 @@ import pytest
 
 from tests.s3.clients.programs import Client, finished, library, python_jobs, start_python_job
 
+pytestmark = pytest.mark.long
+
 WRITERS = 3
 
 
@@ -34,6 +36,5 @@ def test_delta_lake(client: Client, kill_a_node_during: Callable[..., None]) -> 
     _commit_at_once(client, "deltalake_jobs.py", library("deltalake"), kill_a_node_during, log)
 
 
-@pytest.mark.long
 def test_icechunk(client: Client, kill_a_node_during: Callable[..., None]) -> None:
     _commit_at_once(client, "icechunk_jobs.py", library("icechunk"), kill_a_node_during, "array/manifests/")
