@@ -130,7 +130,7 @@ class SegmentSource:
                     await self._locate_all(everybody=looks > 0)
                     looks += 1
                     asking.tried = {*got, *pending}
-                elif not pending:
+                elif not pending or (loop.time() >= deadline and asking.is_hopeless):
                     raise QuorumLost(self._why_unreadable(got))
         finally:
             asking.close()
@@ -227,6 +227,12 @@ class _Asking:
         self.tried: set[int] = set()
         self.is_degraded = False  # a shard was not to be had
         self.has_enough = False
+
+    @property
+    def is_hopeless(self) -> bool:
+        """Even with all that are under way, which on a full network may take long."""
+        hoped = {*self.got, *self.pending}
+        return len(hoped) < self._source.ref.k and not hoped >= self._wanted
 
     def launch(self, shard: int, nodes: list[NodeId]) -> None:
         """Its candidates, one at least, are asked one after the other."""

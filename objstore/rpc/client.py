@@ -20,6 +20,7 @@ import os
 import socket
 from collections import deque
 from functools import partial
+from math import inf
 from typing import Final, cast
 
 from objstore.model.buffers import fresh_buffer
@@ -44,7 +45,6 @@ _OFFER_S: Final = 60.0  # nobody waits for it
 logger = logging.getLogger(__name__)
 
 _Answer = tuple[Reply, bytes | memoryview]
-_IN, _OUT = "in", "out"
 
 
 class TcpTransport:
@@ -179,7 +179,7 @@ class TcpTransport:
 def _lane(address: str, request: Request, payload: Buffer) -> str:
     """The name of a connection: the address, and after a space the way of its shards."""
     has_shard = type(request) is Named and request.sealed and (request.answer_bytes or len(payload)) >= BULK_BYTES_MIN
-    return f"{address} {_OUT if payload else _IN}" if has_shard and not is_local(address) else address
+    return f"{address} {'out' if payload else 'in'}" if has_shard and not is_local(address) else address
 
 
 class _ClientLink(Link):
@@ -197,7 +197,7 @@ class _ClientLink(Link):
         self._calls: dict[int, tuple[Told, float]] = {}  # by request id, with the deadline
         self._last_id = 0
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = float("inf")
+        self._timer_at = inf
         self._may_offer = is_local and arena.IS_POSSIBLE  # once, when there is first a use for it
         self._arena: arena.Arena | None = None  # that the server has
         self._lent: dict[int, memoryview] = {}  # by request id: places in it that the server may be using (INV-31)
@@ -315,7 +315,7 @@ class _ClientLink(Link):
         self._timer = self.loop.call_at(at, self._expire)
 
     def _expire(self) -> None:
-        self._timer, self._timer_at = None, float("inf")
+        self._timer, self._timer_at = None, inf
         now = self.loop.time() + _TIMER_SLACK_S
         for id in [id for id, (_, deadline) in self._calls.items() if self._due(deadline) <= now]:
             told, _ = self._calls.pop(id)
@@ -334,10 +334,12 @@ class _ShardLink(_ClientLink):
     """Beside a hundred downloads a connection gets a hundredth of a full network, however little is sent on it. Shards
     that queue there are not late; to give them up would waste what has arrived, and send it again the same way.
 
-    So they have more time while their bytes are seen to queue and to move, and those of another node too: a node
-    that is slow alone is better gone round, and to one that hangs, or is cut off, nothing moves."""
+    So they have more time while their bytes are seen to move and a call has waited from one look to the next, here and
+    at another node too: one that is slow alone is better gone round. To one that is cut off nothing moves, and to one
+    that hangs only until its buffers are full."""
 
     _passed: int | None = None  # bytes, at the last look; None: no others were under way
+    _looked_id = 0  # of the last call before that look
     _queued_until = _spared_until = 0.0  # by the clock of the loop
 
     def _set_timer(self, at: float) -> None:
@@ -345,7 +347,8 @@ class _ShardLink(_ClientLink):
 
     def _expire(self) -> None:
         now, before, self._passed = self.loop.time(), self._passed, self._look()
-        if before is not None and self._passed is not None and self._passed > before:
+        has_waited, self._looked_id = min(self._calls, default=inf) <= self._looked_id, self._last_id
+        if has_waited and before is not None and self._passed is not None and self._passed > before:
             self._queued_until = now + QUEUED_S
             others = [link for link in self._links.values() if link._address != self._address]
             if any([isinstance(link, _ShardLink) and now < link._queued_until for link in others]):
@@ -355,7 +358,7 @@ class _ShardLink(_ClientLink):
     def _look(self) -> int | None:
         assert self.transport is not None
         flow = flow_of(self.transport.get_extra_info("socket"))
-        if self._way == _IN:
+        if self._way == "in":
             return flow.received if self.connection.mid_frame else None
         return flow.delivered if flow.is_sending else None
 

@@ -86,7 +86,7 @@ async def serve(
     *,
     in_flight_max: int = 256,
     bytes_max: int = 64 * MIB,
-    connections_max: int = 1024,
+    connections_max: int = 2048,  # a process of another machine has three
     handshake_timeout_s: float = HANDSHAKE_TIMEOUT_S,
 ) -> Server:
     """Listen and answer until `close`. Port 0: any free one, see `Server.address`."""

@@ -12,6 +12,8 @@ import pytest
 
 from objstore.codec.windows import open_window
 from objstore.engine import gathering
+from objstore.model.errors import QuorumLost
+from objstore.model.limits import OPERATION_TIMEOUT_S
 from objstore.wire.messages import FragRead
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -49,6 +51,28 @@ def test_no_cell_outlives_a_read_for_which_a_node_is_late(shard: int, monkeypatc
             finally:
                 gc.enable()
                 sim.resume(late)
+
+    run(main, 5)
+
+
+def test_shards_that_queue_are_not_waited_for_where_they_would_be_too_few(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gathering, "READ_TIMEOUT_S", 24.0)  # as on a full network
+
+    async def main() -> None:
+        async with SimCluster(5, nodes=8, repairer_count=1) as sim:
+            engine, data = sim.engines[0], sim.random.randbytes(300_000)
+            await engine.create_bucket("b")
+            info = await engine.put_object("b", "k", body(data), len(data), {})
+            topology, loop = engine.peers.topology, asyncio.get_running_loop()
+            owners = topology.data_owners(topology.partition_of_blob(info.blobs[0].id, 0))
+            for node in nodes_of(sim):
+                slow_down(node, 20.0)
+            for machine in [one for one in sim.machines if one.service and one.service.id in owners[:3]]:
+                sim.kill(machine)
+            began = loop.time()
+            with pytest.raises(QuorumLost):
+                await anext(engine.read(info, 0, len(data), None))
+            assert loop.time() - began < OPERATION_TIMEOUT_S + 1
 
     run(main, 5)
 

@@ -8,6 +8,7 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import cast
 
 import pytest
@@ -45,6 +46,11 @@ def owes(now: float) -> tuple[float, bool]:
     return now, False
 
 
+def is_busy(now: float) -> tuple[float, bool]:
+    """Its calls are answered at once, and there is always a new one."""
+    return moves(now)
+
+
 class SteppedLoop(asyncio.SelectorEventLoop):
     now = 0.0
 
@@ -64,8 +70,12 @@ async def given_up_at(way: str, nodes: Sequence[Node], monkeypatch: pytest.Monke
         return Flow(counted, other, is_under_way) if way == "out" else Flow(other, counted, True)
 
     def told(port: int, reply: object, payload: object) -> None:
-        assert isinstance(reply, DeadlineExceeded)
-        ended[port] = loop.now
+        if isinstance(reply, DeadlineExceeded):
+            ended[port] = loop.now
+
+    def renew(link: client._ClientLink) -> None:
+        link._calls.clear()
+        link.send(*WAYS[way], loop.now + TIMEOUT_S, lambda *_: None)
 
     monkeypatch.setattr(client, "flow_of", flow)
     async with contextlib.AsyncExitStack() as stack:
@@ -80,12 +90,15 @@ async def given_up_at(way: str, nodes: Sequence[Node], monkeypatch: pytest.Monke
                 peer.write([b"".join(peer.connection.send_reply(event.id, Ok(), SHARD))[:-1]])
                 while not transport._links[f"{address} in"].connection.mid_frame:  # noqa: ASYNC110  the clock stands
                     await asyncio.sleep(0)
-        while len(ended) < len(nodes) and loop.now < 2 * GRACE_S:
+        busy = [port for port, node in by_port.items() if node is is_busy]
+        while len(ended) + len(busy) < len(nodes) and loop.now < 2 * GRACE_S:
+            for port in busy:
+                renew(transport._links[f"localhost:{port} {way}"])
             loop.now += LOOK_S
             for _ in range(3):
                 await asyncio.sleep(0)
         await transport.close()
-    return [ended[port] for port in by_port]
+    return [ended.get(port, inf) for port in by_port]
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -93,7 +106,7 @@ async def given_up_at(way: str, nodes: Sequence[Node], monkeypatch: pytest.Monke
     "expected",
     [
         [(moves, TIMEOUT_S + GRACE_S), (moves, TIMEOUT_S + GRACE_S), (hangs, TIMEOUT_S), (owes, TIMEOUT_S)],
-        [(moves, TIMEOUT_S), (hangs, TIMEOUT_S), (owes, TIMEOUT_S)],
+        [(moves, TIMEOUT_S), (is_busy, inf), (hangs, TIMEOUT_S), (owes, TIMEOUT_S)],
         [(stops, STOPS_S + QUEUED_S), (stops, STOPS_S + QUEUED_S)],
     ],
     ids=["full network", "slow alone", "cut"],
