@@ -15,6 +15,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 
 import msgspec
 
@@ -32,6 +33,7 @@ FILL_BYTES = 256 << 20  # written for phases that read
 FILL_OBJECTS = (16, 5000)  # at least, at most
 FILL_CONNECTIONS = 16  # at least
 FILL_S = 24 * 3600.0
+FILL_PATIENCE_S = 10.0
 
 Progress = Callable[[Phase, float, Tick], None]  # (phase, seconds since its begin, all processes together)
 Act = Callable[[], Awaitable[str]]  # does something to the cluster, says what
@@ -128,7 +130,8 @@ class Session:
         return msgspec.structs.replace(found, early=self.is_over, stolen=stolen)
 
     async def fill(self, phase: Phase, progress: Progress) -> None:
-        """Writes what a phase needs and nobody has written."""
+        """Writes what a phase needs and nobody has written. What fails is tried again; Unavailable once errors have
+        come for FILL_PATIENCE_S, and no object was stored meanwhile."""
         have = sum(self._written.get(phase.size, []))
         wanted = phase.prepared or max(FILL_OBJECTS[0], min(FILL_OBJECTS[1], FILL_BYTES // max(1, phase.size)))
         if have >= wanted or (have and phase.operation == "delete"):
@@ -137,9 +140,22 @@ class Session:
             phase, operation="put", connections=max(phase.connections, FILL_CONNECTIONS), seconds=FILL_S, warmup_s=0.0,
             objects=wanted - have, verify=False, rate=0.0,
         )  # fmt: skip
-        done = await self._run(fill, Series(fill, progress).add)
-        if errors := _errors(done):
-            raise Unavailable(f"{self.endpoint.name} does not take the objects to read: {errors}")
+        series, failing_since, is_given_up = Series(fill, progress), inf, False
+
+        def told(process: int, tick: Tick) -> None:
+            nonlocal failing_since, is_given_up
+            series.add(process, tick)
+            if tick.ops:
+                failing_since = inf
+            elif tick.errors:
+                failing_since = min(failing_since, tick.at_s)
+                if tick.at_s - failing_since >= FILL_PATIENCE_S and not is_given_up:
+                    is_given_up = True
+                    self.end_phase()
+
+        done = await self._run(fill, told)
+        if is_given_up:
+            raise Unavailable(f"{self.endpoint.name} does not take the objects to read: {_errors(done)}")
 
     async def _run(self, phase: Phase, told: Callable[[int, Tick], None]) -> list[Done]:
         count = min(self._processes, phase.connections, phase.objects or phase.connections)  # a share of 0 is no bound

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from typing import Any
 from unittest.mock import AsyncMock
 from urllib.parse import quote, urlsplit
 
@@ -22,7 +23,7 @@ from objstore.bench.rebuild import Rebuilt, measure_repair
 from objstore.bench.report import notes
 from objstore.bench.session import Ended, Happening, Session
 from objstore.cli.main import main
-from objstore.model.errors import InvalidPart, InvalidRequest
+from objstore.model.errors import InsufficientStorage, InvalidPart, InvalidRequest, Unavailable
 from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway
 from tests.s3.memory_engine import MemoryEngine
 
@@ -94,6 +95,30 @@ def test_fewer_objects_than_processes_are_written_and_no_more(engine: MemoryEngi
         return counts
 
     assert asyncio.run(run()) == [1, 4, 5, 5]
+
+
+def test_objects_to_read_are_written_in_spite_of_some_errors_and_given_up_where_there_are_only_those(
+    engine: MemoryEngine, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put, refusals = engine.put_object, list(range(12))
+
+    async def failing(*given: Any, **more: Any) -> Any:
+        if refusals:
+            refusals.pop()
+            raise InsufficientStorage("it is full")
+        return await put(*given, **more)
+
+    async def run() -> None:
+        async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
+            await session.fill(Phase("get", 10, 4, 0.1, 0.0, prepared=3), lambda *_: None)
+            assert len((await engine.list_objects(session.bucket)).keys) == 3 and not refusals
+            refusals.extend(range(100_000))
+            monkeypatch.setattr("objstore.bench.session.FILL_PATIENCE_S", 0.0)
+            with pytest.raises(Unavailable, match=r"does not take the objects to read: .*507"):
+                await session.fill(Phase("get", 10, 4, 0.1, 0.0, prepared=5), lambda *_: None)
+
+    monkeypatch.setattr(engine, "put_object", failing)
+    asyncio.run(run())
 
 
 def test_wrong_bytes_are_seen(engine: MemoryEngine, url: str) -> None:
