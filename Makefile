@@ -48,6 +48,7 @@ search: $(VENV)/.installed-test
 
 # and what has an end of its own.
 long: clients
+	$(BIN)/pip install --quiet --editable '.[picture]'
 	$(BIN)/python -m tests.sim --canaries --jobs 2
 	OBJSTORE_LONG=1 $(BIN)/pytest -n 2 --dist worksteal -m "long and not process"
 	OBJSTORE_LONG=1 $(BIN)/pytest -m "long and process"
