@@ -24,6 +24,7 @@ What an unfinished PUT has stored is given up by the register's `ids_floor` (obj
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from functools import lru_cache
 from itertools import accumulate
 
 import msgspec
@@ -34,10 +35,23 @@ from objstore.model.errors import ObjectLocked, TooManyVersions
 from objstore.model.ids import uuid7_ms
 from objstore.model.manifest import BlobRef
 from objstore.model.notification import Delivery, Event
-from objstore.model.records import Attempt, KeyState, ListEntry, Lock, ObjectVersion, Retired, decode, encode
-from objstore.register.change import Outcome
+from objstore.model.records import (
+    Attempt,
+    KeyState,
+    ListEntry,
+    Lock,
+    ObjectVersion,
+    Retired,
+    Value,
+    decode,
+    encode,
+    register_of,
+)
+from objstore.register.change import Outcome, body_of
 
 NULL = "null"  # the version id of what was written without versioning
+LARGE_BYTES_MIN = 16 * limits.KIB  # of a register: some 350 parts, or 100 versions
+LARGE_STATES_MAX = 8  # one of 10,000 parts takes 3 MB; none is larger than KEY_STATE_BYTES_MAX before it is decoded
 _NOTHING = KeyState()
 _CHECKSUM = "x-amz-checksum-"
 _CHECKSUM_TYPE = "x-amz-checksum-type"
@@ -46,6 +60,17 @@ _CHECKSUM_TYPE = "x-amz-checksum-type"
 def state_of(body: bytes) -> KeyState:
     """Of a register's body; an absent or deleted key is the empty state."""
     return decode(body, KeyState) if body else _NOTHING
+
+
+def state_in(value: Value) -> KeyState:
+    """For readers, who share it: nothing in it may change. An object of many parts is fetched in as many ranges, and to
+    decode 10,000 takes longer than to send 8 MiB; so the last large ones are kept."""
+    return _large_state(value.state) if len(value.state) >= LARGE_BYTES_MIN else state_of(body_of(value))
+
+
+@lru_cache(maxsize=LARGE_STATES_MAX)
+def _large_state(register: bytes) -> KeyState:
+    return state_of(register_of(register).body)
 
 
 def settled_state(body: bytes) -> KeyState:

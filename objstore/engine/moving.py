@@ -19,6 +19,7 @@ from objstore.engine.keystate import (
     floor_above,
     removed,
     settled_state,
+    state_in,
     state_of,
     turned,
     written,
@@ -198,7 +199,7 @@ class ObjectKeys:
     async def look(self, key: RegisterKey) -> tuple[Value, KeyState]:
         """The value with its data, and its state; what has arrived elsewhere is not there any more."""
         value = await self._registers.read(key, with_data=True)
-        state = state_of(body_of(value))
+        state = state_in(value)
         while (going := moves_of(state).leaving) is not None:
             there = state_of(body_of(await self._settling.read(object_key(key.bucket, going.to))))
             if has_arrived(there, going.id):
@@ -208,7 +209,7 @@ class ObjectKeys:
                 return value, msgspec.structs.replace(state, versions=gone, gone=going.migration)
             before = going
             value = await self._registers.read(key, with_data=True)
-            state = state_of(body_of(value))
+            state = state_in(value)
             if moves_of(state).leaving == before:
                 break  # the target was asked while the source had not let go: it has not arrived
         return value, state

@@ -15,7 +15,7 @@ from objstore.codec import sealing as codec
 from objstore.codec.sealing import CHUNK, INLINE, KEY, SALT, TAG, Unit, plain_size, sealed_range
 from objstore.engine.exact import ExactReader
 from objstore.engine.reading import BlobReader
-from objstore.model.manifest import BlobRef
+from objstore.model.manifest import BlobRef, skipped_to
 from objstore.model.sealed import Sealed
 from objstore.ports import Buffer, Random
 
@@ -87,7 +87,10 @@ async def unsealed(
     reader: BlobReader, blobs: tuple[BlobRef, ...], sealing: Sealing, offset: int, length: int
 ) -> AsyncIterator[Buffer]:
     """Plain bytes [offset, offset + length) of sealed blobs, none before it is verified. Corrupt."""
+    blobs, offset = skipped_to(blobs, offset, plain_size)
     for blob in blobs:
+        if not length:
+            return
         size = plain_size(blob.size)
         here = min(length, size - offset)
         if here <= 0:

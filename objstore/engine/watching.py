@@ -10,7 +10,7 @@ import msgspec
 
 from objstore.engine.buckets import Buckets
 from objstore.engine.infos import info_in
-from objstore.engine.keystate import state_of
+from objstore.engine.keystate import state_in
 from objstore.engine.movestate import moves_of
 from objstore.engine.moving import object_key
 from objstore.engine.registers import Registers
@@ -18,7 +18,6 @@ from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.model.bucketconfig import migration_of
 from objstore.model.errors import NotFound
 from objstore.model.records import RegisterKey
-from objstore.register.change import body_of
 
 
 class Watch(msgspec.Struct, frozen=True, gc=False):
@@ -51,7 +50,7 @@ class Watching:
         value = self._registers.peek(register)
         if value is None:
             return None
-        state = state_of(body_of(value))
+        state = state_in(value)
         if moves_of(state).leaving is not None:
             return None
         if not state.versions and not self._buckets.is_current(bucket):  # another may have its name, and this key

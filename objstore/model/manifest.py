@@ -8,7 +8,8 @@ is arithmetic: the layout of a blob follows from the few numbers of its BlobRef.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
@@ -16,6 +17,8 @@ import msgspec
 from objstore.model.ids import BlobId
 
 _NUMBERS = struct.Struct(">IB")  # of a fragment: segment, shard
+_STRIDE = 128  # blobs that are skipped at a time: an object may have 10,000, and as many ranges are read of it
+_SIZE = attrgetter("size")
 
 
 class BlobRef(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -62,8 +65,24 @@ class SegmentRange(NamedTuple):
     length: int
 
 
+def skipped_to(
+    blobs: tuple[BlobRef, ...], offset: int, counted: Callable[[int], int] = int
+) -> tuple[tuple[BlobRef, ...], int]:
+    """Without most of those that end before `offset`, and the same place in the rest. `counted`: how many of the bytes
+    of a blob count, by its size."""
+    first = 0
+    while first + _STRIDE < len(blobs):
+        sizes = list(map(_SIZE, blobs[first : first + _STRIDE]))
+        is_even = sizes.count(sizes[0]) == _STRIDE  # as parts are
+        if (size := _STRIDE * counted(sizes[0]) if is_even else sum(map(counted, sizes))) > offset:
+            break
+        first, offset = first + _STRIDE, offset - size
+    return blobs[first:], offset
+
+
 def segment_ranges(blobs: tuple[BlobRef, ...], offset: int, length: int) -> Iterator[SegmentRange]:
     """The pieces of segments that hold bytes [offset, offset+length) of the concatenated blobs, in order."""
+    blobs, offset = skipped_to(blobs, offset)
     for blob in blobs:
         if length <= 0:
             return

@@ -26,6 +26,7 @@ from objstore.engine.keystate import (
     newest,
     placed,
     removed,
+    state_in,
     state_of,
     with_attempt,
     without_attempts,
@@ -36,6 +37,7 @@ from objstore.model.errors import ObjectLocked, TooManyVersions
 from objstore.model.ids import BlobId, BucketId, uuid7
 from objstore.model.manifest import BlobRef
 from objstore.model.records import (
+    ABSENT,
     Attempt,
     BucketState,
     KeyState,
@@ -44,6 +46,7 @@ from objstore.model.records import (
     ObjectVersion,
     OpRecord,
     Register,
+    Value,
     decode,
     encode,
 )
@@ -255,3 +258,14 @@ def test_a_bucket_name_remembers_the_ended_until_it_is_told_to_forget() -> None:
     again = encode(BucketState(two, 5, 16, b"", (one,)))
     kept = without_ended(again, one)
     assert kept.body is not None and living(kept.body) == BucketState(two, 5, 16) and kept.listing
+
+
+def test_readers_share_a_large_state_and_never_get_that_of_another_value() -> None:
+    def of(etag: str, parts: int) -> tuple[KeyState, Value]:
+        blobs = tuple(BlobRef(BlobId(n.to_bytes(16)), 5 << 20, "zfec", 4, 2, 1 << 18, 1 << 26) for n in range(parts))
+        state = KeyState((ObjectVersion(bytes(16), parts * 5 << 20, etag, 1, {}, blobs),))
+        return state, Value(b"", encode(Register(body_with(state), (), 0)), b"")
+
+    (one, first), (other, second), (small, third) = of("a", 1000), of("b", 1000), of("a", 2)
+    assert [state_in(value) for value in (first, second, third, first, ABSENT)] == [one, other, small, one, KeyState()]
+    assert state_in(first) is state_in(first) and state_in(third) is not state_in(third)
