@@ -58,8 +58,6 @@ RECORD_FILE_BYTES_MIN = 8 * limits.MIB  # however small the reserve
 
 INCOMING = (msg.FragPut, msg.FragOpen, msg.FragCommit)
 READS = frozenset((msg.RegRead, msg.RegReads, msg.FragRead))
-CLIENT_CALLS = READS | {msg.RegChanges, msg.RegPrepare, msg.RegAccept, msg.RegAccepts, msg.FragPut, msg.FragOpen}
-"""What operations of clients consist of, unless it is backfill."""
 
 _Quick: TypeAlias = Callable[[Any, Buffer], "tuple[Reply, Payload] | Later | None"]
 _Handler: TypeAlias = Callable[[Any, Buffer], Awaitable[tuple[Reply, Payload]]]
@@ -331,7 +329,7 @@ class NodeService:
         if getattr(request, "backfill", False) or kind is msg.RegInstall:
             self._demand.backfill += kind is not msg.RegChanges  # that is the survey
         else:
-            self._demand.calls += kind in CLIENT_CALLS
+            self._demand.calls += msg.is_of_clients(request)
             if kind in READS or kind is msg.RegPages:  # not RegChanges: writes ask for those of their bucket
                 self._commits.pace.note_reader()
 

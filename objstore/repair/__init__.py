@@ -13,6 +13,7 @@ planner     what to rebuild, move or trim, most endangered first                
 dispatcher  which segments when, retries, moves last (the work itself: objstore/engine/rebuilding.py)
 parking     ... and those that cannot be helped now                                                  pure
 pace        operations in flight and bytes per second; throttle: by the delay of calls, and clients  pure
+own_calls   ... and which calls to nodes are not of clients, though they look so
 orders      what operators asked for
 report      its state in a word, episodes, receipts; progress: the time left                         pure
 account     ... gathered and written as the survey; damage: what is hurt, in words

@@ -54,7 +54,11 @@ async def pages(inventory: Inventory, dispatcher: Dispatcher, as_of_ms: int, now
     while some := list(islice(ranked, AT_ONCE)):
         worst = heapq.nsmallest(LISTED_MAX, worst + some)
         await asyncio.sleep(0)
-    items = [_describe(inventory, dispatcher, key, place, now) for place, (_, key) in enumerate(worst, 1)]
+    items = []
+    for place, (_, key) in enumerate(worst, 1):
+        items.append(_describe(inventory, dispatcher, key, place, now))
+        if items[-1].hurt_total > SHARDS_LISTED:  # it may have thousands of segments
+            await asyncio.sleep(0)
     groups = [items[first : first + PER_PAGE] for first in range(0, max(1, len(items)), PER_PAGE)]
     return [DamagePage(as_of_ms, len(harmed), group) for group in groups]
 
@@ -77,13 +81,9 @@ def _describe(inventory: Inventory, dispatcher: Dispatcher, key: bytes, place: i
     flaw = inventory.flaws[worst]
     blob = inventory.blob(worst)
     shards = blob.k + blob.m if blob is not None else code.shards
-    hurt: list[HurtShard] = []
-    total = 0
     names = inventory.node_names
-    for segment in flawed:
-        found = hurt_shards(inventory, segment, names)
-        total += len(found)
-        hurt += found[: SHARDS_LISTED - len(hurt)]
+    hurt = list(islice((one for segment in flawed for one in hurt_shards(inventory, segment, names)), SHARDS_LISTED))
+    total = max(len(hurt), sum([inventory.flaws[segment].hurt for segment in flawed]))
     kind = _kind(flaw.readable, flaw.harm, blob.k if blob is not None else code.k)
     return Damage(bucket, name, kind, flaw.readable, shards, hurt, total, _next(dispatcher, worst, names, place, now))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
@@ -22,6 +22,7 @@ from objstore.wire.messages import FragDelete, FragErase, Ok
 log = logging.getLogger(__name__)
 
 DELETE_TIMEOUT_S = 10.0
+BLOBS_AT_ONCE = 32  # of one object, which may have 10,000; nodes free their space before they answer
 FRAGMENTS_PER_CALL = 4096
 HOUR_S = 3600.0
 
@@ -122,41 +123,52 @@ class Deletion:
         """Nothing names it any more."""
         self._gone_from.pop(blob, None)
 
-    async def all(self, refs: Iterable[BlobRef]) -> bool:
-        """As `blob`, of several."""
-        return all([await self.blob(ref) for ref in refs])
+    async def all(self, refs: Sequence[BlobRef]) -> bool:
+        """Whether `blobs` names them all."""
+        return len(await self.blobs(refs)) == len({ref.id for ref in refs})
 
-    async def blob(self, ref: BlobRef) -> bool:
-        """True once every member that is not out has confirmed that it holds nothing of the blob."""
-        segments = (ref.id + number.to_bytes(4, "big") for number in range(ref.segments))
-        return await self._erase(ref.id, segments, ref.k + ref.m)
+    async def blobs(self, refs: Sequence[BlobRef]) -> set[BlobId]:
+        """Those of which every member that is not out has confirmed that it holds nothing."""
+        gone: set[BlobId] = set()
+        for first in range(0, len(refs), BLOBS_AT_ONCE):
+            some = refs[first : first + BLOBS_AT_ONCE]
+            gone |= await self._erase({ref.id: _fragments(_segments(ref), ref.k + ref.m) for ref in some})
+        return gone
 
     async def orphan(self, blob: BlobId, segments: Sequence[bytes], shards: int) -> None:
         """Of which nobody has said that it may go: so if they are many, something may be wrong here."""
         if self._breaker.allows(self._clock.monotonic(), len(segments) * shards):
-            await self._erase(blob, segments, shards)
+            await self._erase({blob: _fragments(segments, shards)})
         else:
             self.tripped = True
 
-    async def _erase(self, blob: BlobId, segments: Iterable[bytes], shards: int) -> bool:
-        confirmed = self._gone_from.setdefault(blob, {})
+    async def _erase(self, wanted: Mapping[BlobId, Sequence[bytes]]) -> set[BlobId]:
+        """As `blobs`. `wanted`: the fragments of each."""
+        confirmed = {blob: self._gone_from.setdefault(blob, {}) for blob in wanted}
         topology = self._inventory.topology
-        members = [node for node in topology.node_ids if node not in topology.map.newest.out]
-        asked = [node for node in topology.node_ids if node not in confirmed and self._calls.is_up(node)]
-        if not asked:
-            return all(node in confirmed for node in members)
-        fragments = [segment + bytes((shard,)) for segment in segments for shard in range(shards)]
-        assert all(len(fragment) == SEGMENT_BYTES + 1 for fragment in fragments)
-        failed: dict[NodeId, None] = {}
+        members = {node for node in topology.node_ids if node not in topology.map.newest.out}
+        owed = {node: [blob for blob in wanted if node not in confirmed[blob]] for node in topology.node_ids}
 
         async def one(node: NodeId) -> None:
+            fragments = [fragment for blob in owed[node] for fragment in wanted[blob]]
             try:
                 for first in range(0, len(fragments), FRAGMENTS_PER_CALL):
                     await self._together.erase(node, fragments[first : first + FRAGMENTS_PER_CALL])
             except ObjstoreError as error:
-                log.info("node %s did not delete blob %s: %s", node, blob.hex(), error)
-                failed[node] = None
+                log.info("node %s did not delete blobs, %s among them: %s", node, owed[node][0].hex(), error)
+                return
+            for blob in owed[node]:
+                confirmed[blob][node] = None
 
-        await in_parallel(len(asked), asked, one)
-        confirmed.update((node, None) for node in asked if node not in failed)
-        return all(node in confirmed for node in members)
+        if asked := [node for node, blobs in owed.items() if blobs and self._calls.is_up(node)]:
+            await in_parallel(len(asked), asked, one)
+        return {blob for blob, nodes in confirmed.items() if members <= nodes.keys()}
+
+
+def _segments(ref: BlobRef) -> list[bytes]:
+    return [ref.id + number.to_bytes(4, "big") for number in range(ref.segments)]
+
+
+def _fragments(segments: Sequence[bytes], shards: int) -> list[bytes]:
+    assert all(len(segment) == SEGMENT_BYTES for segment in segments)
+    return [segment + bytes((shard,)) for segment in segments for shard in range(shards)]

@@ -17,6 +17,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 
 from objstore.engine.buckets import ended_in, without_ended
 from objstore.engine.keystate import state_of
@@ -36,6 +40,13 @@ from objstore.repair.settings import RepairSettings
 log = logging.getLogger(__name__)
 
 
+@dataclass(slots=True)
+class _Proof:
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    was_sought: bool = False
+    chosen: frozenset[BlobId] | None = None
+
+
 class Endings:
     def __init__(
         self, registers: Changing, inventory: Inventory, deletion: Deletion, clock: Clock, settings: RepairSettings
@@ -46,6 +57,7 @@ class Endings:
         self._clock = clock
         self._settings = settings
         self._empty_since: dict[BucketId, float] = {}  # ended buckets of which nothing was found, by our own clock
+        self._proofs: defaultdict[tuple[BucketId, bytes, bytes], _Proof] | None = None  # see `sharing_proofs`
 
     # --- uploads ---
 
@@ -68,6 +80,24 @@ class Endings:
         """Blobs that the object may have taken from an upload that has ended; None: it is not proven to have.
 
         Only for uploads of which a part or a fragment exists."""
+        proof = self._proofs[bucket, key, upload] if self._proofs is not None else _Proof()
+        async with proof.turn:
+            if not proof.was_sought:
+                proof.was_sought = True  # if that fails, the others do not wait as long again, one after the other
+                proof.chosen = await self._read_chosen(bucket, key, upload)
+        return proof.chosen
+
+    @contextmanager
+    def sharing_proofs(self) -> Iterator[None]:
+        """Meanwhile each upload is read once: it names all its parts, and each of them asks. A proof holds for ever, as
+        no object comes to name more of an upload that has ended."""
+        self._proofs = defaultdict(_Proof)
+        try:
+            yield
+        finally:
+            self._proofs = None
+
+    async def _read_chosen(self, bucket: BucketId, key: bytes, upload: bytes) -> frozenset[BlobId] | None:
         value = await self._registers.read(upload_key(bucket, key, upload))
         if body := body_of(value):
             state = decode(body, UploadState)

@@ -184,7 +184,7 @@ class Garbage:
         if record.ended or any(retired.at_ms <= horizon for retired in record.retired):
             return True
         attempted = any(uuid7_ms(attempt.id) <= horizon for attempt in record.attempts)
-        return (attempted or self._is_moved(key, record, horizon)) and self._undecided.get(key, now) <= now
+        return self._undecided.get(key, now) <= now and (attempted or self._is_moved(key, record, horizon))
 
     def _is_moved(self, key: bytes, record: Record, horizon: int) -> bool:
         """Whether a rename from or to it is to be looked at."""
@@ -209,7 +209,8 @@ class Garbage:
             except ObjstoreError as error:
                 log.info("garbage of register %s stays for now: %s", key.hex(), error)
 
-        await in_parallel(WIDTH, keys, one)
+        with self._endings.sharing_proofs():
+            await in_parallel(WIDTH, keys, one)
 
     # --- registers of objects ---
 
@@ -220,13 +221,10 @@ class Garbage:
             self._undecided[key.pack()] = self._clock.monotonic() + self._settings.orphan_round_s
             await self._collect_moves(key, state, state.moves, horizon)
         kept = lent_ids(state) | {blob.id for version in state.versions for blob in version.blobs}
-        gone: dict[BlobId, None] = {}
-        crowded = len(state.retired) > RETIRED_MAX
-        for retired in state.retired:
-            if retired.at_ms > horizon or retired.blob.id in kept:
-                continue
-            if await self._deletion.blob(retired.blob) or (crowded and self._deletion.begun(retired.blob.id)):
-                gone[retired.blob.id] = None
+        due = [retired.blob for retired in state.retired if retired.at_ms <= horizon and retired.blob.id not in kept]
+        gone = await self._deletion.blobs(due)
+        if len(state.retired) > RETIRED_MAX:
+            gone.update(ref.id for ref in due if self._deletion.begun(ref.id))
         settled = await self._endings.settled(key, state.attempts, horizon)
         if len(settled) < len(state.attempts):
             self._undecided[key.pack()] = self._clock.monotonic() + self._settings.orphan_round_s
@@ -301,7 +299,7 @@ class Garbage:
         return await self._registers.change(key, _give_up(blob), above=floor_above(blob)) == b"dead"
 
 
-def _without(gone: dict[BlobId, None], settled: frozenset[Attempt]) -> Change:
+def _without(gone: Collection[BlobId], settled: frozenset[Attempt]) -> Change:
     def change(body: bytes) -> Outcome:
         state = state_of(body)
         assert not any(blob.id in gone for version in state.versions for blob in version.blobs), "INV-7"

@@ -30,11 +30,12 @@ from objstore.repair.parking import Parking
 from objstore.repair.planner import Agenda, SegmentView
 from objstore.repair.record import Record
 from objstore.repair.redundancy import Copy, Shortfall, replica_level, shortfall_of
-from objstore.repair.tally import Flaw, Harm, Tally
+from objstore.repair.tally import Flaw, FlawSummary, Harm, Tally
 from objstore.repair.usage import UsageTally
 
 SEGMENT_BYTES = 20
 SHORTFALLS_MAX = 1 << 16
+SUMMED_SEGMENTS_MIN = 64
 _NODES = 1 << 16  # a copy is kept as shard * _NODES + node number
 
 
@@ -81,6 +82,7 @@ class Inventory:
         self._sweep: Iterator[BlobRef] | None = None  # blobs whose segments are still to be marked
         self._marked_segments: dict[bytes, None] = {}
         self._marked_keys: dict[bytes, None] = {}
+        self._summaries: dict[bytes, FlawSummary] = {}  # of `flaws`, by large object: it is judged after each job
         self._unlisted: dict[BlobId, None] | None = None  # while a look reads: blobs that it has met
         self._met: list[BlobId] = []  # ... and afterwards, until they are marked: a first look meets all
 
@@ -130,6 +132,7 @@ class Inventory:
             if blob not in before or self._blobs[blob] != ref:
                 self._add_user(blob, ref, key)
         self._marked_keys[key] = None
+        self._summaries.pop(key, None)
         if record is not None and record.dead is not None:
             self.tombstones.setdefault(partition, {})[key] = record.dead
         elif old is not None and old.dead is not None:
@@ -240,8 +243,7 @@ class Inventory:
             steps -= 1
         while steps > 0 and self._marked_keys:
             key, _ = self._marked_keys.popitem()
-            self._judge_key(key)
-            steps -= 1
+            steps -= self._judge_key(key)
         if self.is_judged:  # an emptied dict keeps the room that it had at its fullest
             self._marked_segments, self._marked_keys = {}, {}
 
@@ -278,6 +280,8 @@ class Inventory:
             self.parking.judged(segment, flaw)
             for key in self._users.get(BlobId(segment[:16]), ()):
                 self._marked_keys[key] = None
+                if key in self._summaries:
+                    self._summaries[key].turn(old, flaw)
 
     def _has_work(self, segment: bytes, flaw: Flaw) -> bool:
         return flaw.debt or len(self._live_copies(segment)) > flaw.readable
@@ -298,24 +302,25 @@ class Inventory:
             self._shortfalls[case] = shortfall_of(self._live_copies(segment), homes, live, ref.k, ref.m, self.code)
         if (short := self._shortfalls[case]) is None:
             return None
-        level, readable, harm, absent, misplaced = short
+        level, readable, harm, absent, misplaced, hurt = short
         lost = ref.k + ref.m - readable
         length = -(-ref.segment_length(int.from_bytes(segment[16:], "big")) // ref.k)
         traffic = ((ref.k + lost if lost else 0) + 2 * misplaced) * length
-        return Flaw(level, readable, harm, absent, (lost + misplaced) * length, traffic)
+        return Flaw(level, readable, harm, absent, (lost + misplaced) * length, traffic, hurt)
 
-    def _judge_key(self, key: bytes) -> None:
+    def _judge_key(self, key: bytes) -> int:
+        """Returns the steps that it took."""
         record, partition = self.record(key), self._partition_of_key.get(key)
-        if self._unlisted and any(ref.id in self._unlisted for ref in (record.blobs if record else ())):
-            return
-        level, harm, at_home = self.code.shards, Harm.NONE, True
-        for ref in record.blobs if record else ():
-            for segment in segments_of(ref):
-                flaw = self.flaws.get(segment)
-                if flaw is not None:
-                    level = min(level, flaw.level)
-                    harm = max(harm, flaw.harm)
-                    at_home = at_home and not flaw.absent_at
+        segments: list[bytes] = []
+        if (flawed := self._summaries.get(key)) is None:
+            blobs = _blobs_of(record)
+            if self._unlisted and not self._unlisted.keys().isdisjoint(blobs):
+                return 1
+            segments = [segment for ref in blobs.values() for segment in segments_of(ref)]
+            flawed = FlawSummary(map(self.flaws.get, segments))
+            if len(segments) >= SUMMED_SEGMENTS_MIN:
+                self._summaries[key] = flawed
+        level, harm, at_home = flawed.worst(self.code.shards)
         counted = record is not None and record.counted and partition is not None
         if counted:
             assert partition is not None
@@ -326,6 +331,7 @@ class Inventory:
         else:
             self.tally.set_verdict(key, None)
         self.tally.set_part(key, harm if record is not None and not counted else Harm.NONE)
+        return max(1, len(segments))
 
     # --- what is asked ---
 

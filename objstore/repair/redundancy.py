@@ -6,6 +6,7 @@ below k "not readable now". Only what answering nodes hold counts, and two copie
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import combinations
 from typing import NamedTuple
@@ -62,6 +63,7 @@ class Shortfall(NamedTuple):
     harm: Harm
     absent_at: tuple[int, ...]
     misplaced: int  # shards that can be moved home
+    hurt: int  # shards that are nowhere, can be moved home, or are only on nodes that have another too
 
 
 def shortfall_of(
@@ -76,7 +78,9 @@ def shortfall_of(
     harm = Harm.NONE
     if len(readable) < k + m or misplaced:
         harm = Harm.DAMAGED if len(readable) < k + m or level < code.shards else Harm.MISPLACED
-    return Shortfall(level, len(readable), harm, tuple([copy.node for copy in away]), misplaced)
+    held = Counter(copy.node for copy in copies)
+    sound = {shard for shard, node in copies if held[node] == 1} - {shard for shard, home in away if home in live}
+    return Shortfall(level, len(readable), harm, tuple([copy.node for copy in away]), misplaced, k + m - len(sound))
 
 
 def replica_level(current: int, code: ErasureCode) -> int:

@@ -18,7 +18,6 @@ from objstore.cluster.directory import Directory
 from objstore.cluster.election import Election, never
 from objstore.cluster.port import CLUSTER_KEY, MAP_KEY, REPAIR_LEADER_KEY, Coordinator
 from objstore.cluster.topology import read_leases
-from objstore.engine.peers import Peers
 from objstore.engine.registers import Registers
 from objstore.engine.tasks import apart
 from objstore.model.cluster import ClusterMap, decode_identity, decode_map, encode_map
@@ -26,6 +25,7 @@ from objstore.model.errors import ObjstoreError
 from objstore.notify.sender import Sender
 from objstore.ports import Clock, Random, Transport
 from objstore.pulse import pause
+from objstore.repair.own_calls import OwnPeers
 from objstore.repair.remembering import put_back
 from objstore.repair.settings import RepairSettings
 from objstore.repair.term import Office, Term
@@ -65,7 +65,7 @@ class Repairer:
         self._name = name
         self._sender = sender
         self._free = free
-        self._peers = Peers(directory, transport, clock)
+        self._peers = OwnPeers(directory, transport, clock)
         self.slow_nodes = self._peers.slow_nodes
         self._registers = Registers(self._peers, clock, random)
         self._election = Election(coordinator, clock, REPAIR_LEADER_KEY, name, settings.election_ttl_s, gives_way)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -26,6 +27,7 @@ class Flaw(NamedTuple):
     absent_at: tuple[int, ...]  # numbers of home nodes without their shard
     to_write: int = 0  # bytes of fragments
     traffic: int = 0  # bytes read and written to put it right
+    hurt: int = 0  # shards: see `Shortfall`
 
     @property
     def debt(self) -> bool:
@@ -35,6 +37,34 @@ class Flaw(NamedTuple):
     def rank(self) -> int:
         """Its place on the agenda: fewest losses survived first, what only has to move last."""
         return self.level + (self.harm is Harm.MISPLACED)
+
+
+class FlawSummary:
+    """What the flaws of its segments mean for one object. None: a segment without."""
+
+    def __init__(self, flaws: Iterable[Flaw | None]) -> None:
+        self._counts: dict[tuple[int, Harm, bool], int] = {}  # by level, harm, and whether all shards are at home
+        for flaw in filter(None, flaws):
+            self._count(flaw, +1)
+
+    def turn(self, old: Flaw | None, new: Flaw | None) -> None:
+        """Of one segment."""
+        if old is not None:
+            self._count(old, -1)
+        if new is not None:
+            self._count(new, +1)
+
+    def _count(self, flaw: Flaw, step: int) -> None:
+        kind = flaw.level, flaw.harm, not flaw.absent_at
+        if count := self._counts.pop(kind, 0) + step:
+            self._counts[kind] = count
+
+    def worst(self, full: int) -> tuple[int, Harm, bool]:
+        """Level, harm, and whether all shards are at home. `full`: the level without flaws."""
+        if not self._counts:
+            return full, Harm.NONE, True
+        levels, harms, at_home = zip(*self._counts, strict=True)
+        return min(levels), max(harms), all(at_home)
 
 
 class Left(NamedTuple):

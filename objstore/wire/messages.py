@@ -250,7 +250,7 @@ class NodeStatsReply(Message, frozen=True):
     data_changes: list[int] = msgspec.field(default_factory=list)
     # per partition: rises with every accepted or installed register
     meta_changes: list[int] = msgspec.field(default_factory=list)
-    client_calls: Count = 0  # calls that somebody outside the cluster waited for
+    client_calls: Count = 0  # see `is_of_clients`
     closed: bool = False  # no fragment is on its way in, and none is taken as long as the node knows of no share of its
     mark: Count = 0  # of the last change of a register (see RegChanges)
 
@@ -278,12 +278,18 @@ encode_message = msgspec.msgpack.Encoder().encode
 decode_request = _request_decoder.decode  # raises msgspec.ValidationError / DecodeError
 
 _SEALED = frozenset((FragPut, FragRead, FragWrite))
+_OF_CLIENTS = frozenset((RegRead, RegReads, RegChanges, RegPrepare, RegAccept, RegAccepts, FragRead, FragPut, FragOpen))
 
 
 def is_sealed(request: Request) -> bool:
     """Its payload, and that of its answer, is an envelope or a part of one: it has checksums of its own, which whoever
     takes it compares."""
     return request.sealed if isinstance(request, Named) else type(request) in _SEALED
+
+
+def is_of_clients(request: Request) -> bool:
+    """Operations of clients consist of such calls: `NodeStatsReply.client_calls` counts them."""
+    return type(request) in _OF_CLIENTS and not getattr(request, "backfill", False)
 
 
 def answer_bytes(request: Request) -> int:

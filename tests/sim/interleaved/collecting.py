@@ -50,12 +50,13 @@ class Collector:
         values = self._registers.near.values
         if self._bucket in values:
             self._ended.update(dict.fromkeys(ended_in(body_of(values[self._bucket])), self._bucket.pack()))
-        for key in list(values):
-            await self._collect(key)
-        for blob in list(self._blobs.bytes) if orphans else ():
-            header = cast(EnvelopeHeader, self._blobs.labels[blob])  # says the same of the object
-            if await self._garbage._is_dead(blob, header):
-                self._blobs.bytes.pop(blob, None)
+        with self._endings.sharing_proofs():
+            for key in list(values):
+                await self._collect(key)
+            for blob in list(self._blobs.bytes) if orphans else ():
+                header = cast(EnvelopeHeader, self._blobs.labels[blob])  # says the same of the object
+                if await self._garbage._is_dead(blob, header):
+                    self._blobs.bytes.pop(blob, None)
 
     async def _collect(self, key: RegisterKey) -> None:
         match key.space:
@@ -79,8 +80,9 @@ class _Deletion:
     def __init__(self, blobs: LabelledBlobs) -> None:
         self._blobs = blobs
 
-    async def blob(self, ref: BlobRef) -> bool:
-        return await self.all([ref])
+    async def blobs(self, refs: list[BlobRef]) -> set[BlobId]:
+        await self.all(refs)
+        return {ref.id for ref in refs}
 
     async def all(self, refs: list[BlobRef]) -> bool:
         self._blobs.discard(tuple(refs))

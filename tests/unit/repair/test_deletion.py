@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import product
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from objstore.adapters.clock import SystemClock
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable, Unreachable
-from objstore.model.ids import NodeId
-from objstore.repair.deletion import FRAGMENTS_PER_CALL, Together
+from objstore.model.ids import BlobId, NodeId
+from objstore.model.manifest import BlobRef, FragmentId
+from objstore.repair.deletion import BLOBS_AT_ONCE, FRAGMENTS_PER_CALL, Deletion, Together
 from objstore.wire.messages import FragDelete, FragErase, Ok
 from tests.sim.loop import run
 
@@ -124,5 +128,24 @@ def test_nodes_that_are_not_upgraded_yet_delete_as_well() -> None:
         together = Together(nodes, partition_of)
         await asyncio.gather(*(together.erase(node, fragments(blob)) for blob in range(3) for node in (ONE, TWO)))
         assert nodes.erased[ONE] == nodes.erased[TWO] == {name for blob in range(3) for name in fragments(blob)}
+
+    run(main, 1)
+
+
+def test_a_blob_is_gone_when_every_member_has_said_so_and_nobody_is_asked_twice() -> None:
+    topology = SimpleNamespace(node_ids=(ONE, TWO), map=SimpleNamespace(newest=SimpleNamespace(out=())))
+    inventory: Any = SimpleNamespace(topology=topology)
+    refs = [BlobRef(BlobId(bytes([n]) * 16), 15, "zfec", 4, 2, 1, 10) for n in range(2 * BLOBS_AT_ONCE + 1)]
+
+    async def main() -> None:
+        nodes, loop = Nodes(), asyncio.get_running_loop()
+        deletion = Deletion(nodes, inventory, SystemClock(), 0)
+        loop.call_later(0.5, nodes.broken.add, TWO)
+        loop.call_later(1.5, nodes.broken.clear)
+        assert await deletion.blobs(refs) == {ref.id for ref in (*refs[:BLOBS_AT_ONCE], refs[-1])}
+        assert all(deletion.begun(ref.id) for ref in refs) and len(nodes.asked) == 6
+        assert await deletion.all(refs) and nodes.asked[6:] == [(TWO, BLOBS_AT_ONCE * 12)]
+        places = list(product(range(2), range(6)))
+        assert nodes.erased[ONE] == nodes.erased[TWO] == {FragmentId(r.id, *at).pack() for r in refs for at in places}
 
     run(main, 1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -10,7 +12,8 @@ from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.placement.layout import compute_layout
 from objstore.placement.topology import Topology
-from objstore.repair.inventory import Inventory
+from objstore.repair.damage import hurt_shards
+from objstore.repair.inventory import Inventory, segments_of
 from objstore.repair.record import Record
 from objstore.repair.redundancy import Copy, replica_level, segment_level
 from objstore.repair.tally import Harm
@@ -43,8 +46,13 @@ steps = st.one_of(
 
 
 @settings(max_examples=150, deadline=None)
-@given(st.lists(steps, max_size=25))
-def test_counts_equal_a_count_from_scratch(script: list[tuple]) -> None:  # type: ignore[type-arg]
+@given(st.lists(steps, max_size=25), st.sampled_from([1, 3, 64]))
+def test_counts_equal_a_count_from_scratch(script: list[tuple], summed_from: int) -> None:  # type: ignore[type-arg]
+    with patch("objstore.repair.inventory.SUMMED_SEGMENTS_MIN", summed_from):
+        count_both_ways(script)
+
+
+def count_both_ways(script: list[tuple]) -> None:  # type: ignore[type-arg]
     inventory = Inventory(CODE)
     held: dict[NodeId, set[bytes]] = {node: set() for node in NODES}
     records: dict[bytes, Record] = {}
@@ -95,6 +103,8 @@ def test_counts_equal_a_count_from_scratch(script: list[tuple]) -> None:  # type
         if record.counted:
             histogram[level] += 1
     assert inventory.tally.histogram == histogram
+    for segment, flaw in inventory.flaws.items():
+        assert flaw.hurt == len(hurt_shards(inventory, segment, {}))
     agenda = set()
     while (segment := inventory.agenda.pop()) is not None:
         agenda.add(segment)
@@ -244,3 +254,32 @@ def test_an_object_that_a_look_has_just_met_is_not_judged_before_its_listings_ar
     inventory.end_look()
     inventory.judge(1000)
     assert inventory.flaws and inventory.tally.verdict(key) is not None, "no listing told of it: now it is damaged"
+
+
+def test_an_object_of_many_parts_is_judged_after_each_shard_without_a_look_at_all_others() -> None:
+    inventory, top = Inventory(CODE), MAPS[0]
+    blobs = tuple(BlobRef(BlobId(number.to_bytes(16)), 10, "zfec", 2, 1, 16, 100) for number in range(100))
+
+    def store(blob: BlobRef, shard: int) -> None:
+        partition = top.partition_of_blob(blob.id, 0)
+        node = top.data_owners(partition)[shard]
+        inventory.holdings.note_stored(node, partition, FragmentId(blob.id, 0, shard).pack())
+        inventory.judge(1000)
+
+    inventory.set_cluster(top, NODES)
+    inventory.set_replicas(0, 3, {})
+    inventory.set_record(0, KEYS[0], Record(b"b", True, blobs))
+    inventory.judge(1000)
+    with patch("objstore.repair.inventory.segments_of", wraps=segments_of) as walked:
+        for shard in range(3):
+            for blob in blobs:
+                assert inventory.tally.histogram[shard] == 1
+                store(blob, shard)
+    assert inventory.tally.histogram == [0, 0, 0, 1] and not walked.called
+    more = BlobRef(BlobId(b"m" * 16), 10, "zfec", 2, 1, 16, 100)
+    inventory.set_record(0, KEYS[0], Record(b"c", True, (*blobs, more)))
+    inventory.judge(1000)
+    assert inventory.tally.histogram == [1, 0, 0, 0]
+    inventory.set_record(0, KEYS[0], Record(b"d", True, blobs))
+    inventory.judge(1000)
+    assert inventory.tally.histogram == [0, 0, 0, 1]
