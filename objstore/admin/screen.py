@@ -81,7 +81,7 @@ def _repair(status: Status, repair: RepairProgress, width: int) -> Text:
     lines.append(f"{text.kind_title(repair)}  ", "bold")
     style = _REPAIR_STYLES[repair.state]
     if repair.total and repair.state not in ("idle", "waiting"):
-        lines.append(bar(repair.done, repair.total, width - 62), style)
+        lines.append(bar(*text.work_of(repair), width - 62), style)
         lines.append("  ")
     lines.append(text.repair_line(repair, with_reason=False), style)
     if status.leader:

@@ -12,6 +12,7 @@ from objstore.model.survey import Budget, Receipt, RepairProgress, Survey
 SYMBOLS = {"HEALTHY": "●", "DEGRADED": "▲", "AT_RISK": "✗", "UNAVAILABLE": "✗", "UNKNOWN": "?"}
 NODE_SYMBOLS = {"up": "●", "late": "◌", "down": "✗", "out": "○", "spare": "◇"}
 RATE_MIN_S = 1.0  # what took less says nothing about a rate
+OBJECT_BYTES = 256 * 1024  # in the progress of a repair an object counts as so many, beside those of its shards
 _COLOURS = {"HEALTHY": "32", "DEGRADED": "33", "AT_RISK": "31", "UNAVAILABLE": "31", "UNKNOWN": "35"}
 
 
@@ -24,12 +25,18 @@ def title(status: Status) -> str:
     return status.verdict.replace("_", " ")
 
 
+def work_of(repair: RepairProgress) -> tuple[int, int]:
+    """What is done, and all. Objects alone would show nothing until a large one is whole, bytes alone nothing of those
+    in registers."""
+    return repair.done * OBJECT_BYTES + repair.bytes_done, repair.total * OBJECT_BYTES + repair.bytes_total
+
+
 def repair_line(repair: RepairProgress, *, with_reason: bool = True) -> str:
     """ "running 62% · 18,907 of 30,511 objects · 184 MiB/s · ETA 24s"."""
     state = "moving" if repair.kind == "rebalance" and repair.state == "running" else repair.state
     parts: list[str] = [state]
     if repair.total and repair.state != "idle":
-        parts[0] += f" {figures.percent(repair.done, repair.total)}"
+        parts[0] += f" {figures.percent(*work_of(repair))}"
         parts.append(f"{figures.count(repair.done)} of {figures.plural(repair.total, 'object')}")
     if repair.bytes_per_s > 0 and repair.state in ("running", "throttled"):
         parts.append(f"{figures.size(repair.bytes_per_s)}/s")

@@ -65,3 +65,10 @@ def test_the_screen_shows_the_budget_and_what_is_still_to_be_moved() -> None:
     console.print(screen.render(build(seen)))
     shown = console.file.getvalue()  # type: ignore[attr-defined]
     assert "1 MiB of 2 MiB · budget auto" in shown and "3 objects to move home when all is whole" in shown
+
+
+def test_progress_shows_within_one_large_object_and_among_many_that_have_no_shards() -> None:
+    large = RepairProgress("running", total=1, bytes_done=3 << 30, bytes_total=4 << 30)
+    assert text.repair_line(large) == "running 74% · 0 of 1 object"
+    small = RepairProgress("running", done=100_000, total=1_000_000, bytes_done=1 << 20, bytes_total=1 << 20)
+    assert text.repair_line(small).startswith("running 10% · ")
