@@ -36,6 +36,7 @@ from objstore.repair.usage import UsageTally
 SEGMENT_BYTES = 20
 SHORTFALLS_MAX = 1 << 16
 SUMMED_SEGMENTS_MIN = 64
+_FLAWLESS = FlawSummary(())
 _NODES = 1 << 16  # a copy is kept as shard * _NODES + node number
 
 
@@ -311,16 +312,17 @@ class Inventory:
     def _judge_key(self, key: bytes) -> int:
         """Returns the steps that it took."""
         record, partition = self.record(key), self._partition_of_key.get(key)
-        segments: list[bytes] = []
-        if (flawed := self._summaries.get(key)) is None:
+        summary, steps = self._summaries.get(key), 1
+        if summary is None and record is not None and record.blobs:
             blobs = _blobs_of(record)
             if self._unlisted and not self._unlisted.keys().isdisjoint(blobs):
-                return 1
-            segments = [segment for ref in blobs.values() for segment in segments_of(ref)]
-            flawed = FlawSummary(map(self.flaws.get, segments))
-            if len(segments) >= SUMMED_SEGMENTS_MIN:
-                self._summaries[key] = flawed
-        level, harm, at_home = flawed.worst(self.code.shards)
+                return steps
+            flaws = [self.flaws.get(segment) for ref in blobs.values() for segment in segments_of(ref)]
+            if (steps := len(flaws)) >= SUMMED_SEGMENTS_MIN:
+                summary = self._summaries[key] = FlawSummary(flaws)
+            elif any(flaws):
+                summary = FlawSummary(flaws)
+        level, harm, at_home = (summary or _FLAWLESS).worst(self.code.shards)
         counted = record is not None and record.counted and partition is not None
         if counted:
             assert partition is not None
@@ -331,7 +333,7 @@ class Inventory:
         else:
             self.tally.set_verdict(key, None)
         self.tally.set_part(key, harm if record is not None and not counted else Harm.NONE)
-        return max(1, len(segments))
+        return steps
 
     # --- what is asked ---
 
