@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from objstore.admin import figures
+from objstore.admin.text import work_of
 from objstore.cluster.topology import Judged, Outlook
 from objstore.model.plan import Plan, Resize, describe
 from objstore.model.survey import ObjectCounts, Survey
@@ -97,7 +98,7 @@ def under_way(seen: Outlook) -> str:
     repair = seen.survey.repair
     if repair.state == "idle":
         return ""
-    done = f"{figures.percent(repair.done, repair.total)} of {figures.plural(repair.total, 'object')}"
+    done = f"{figures.percent(*work_of(repair))} of {figures.plural(repair.total, 'object')}"
     rate = f", {figures.size(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
     left = f", {figures.duration(repair.eta_s)} left" if repair.eta_s is not None else ""
     return f"{repair.kind} {repair.state}: {done}{rate}{left}" + (f" ({repair.reason})" if repair.reason else "")

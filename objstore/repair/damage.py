@@ -56,6 +56,8 @@ async def pages(inventory: Inventory, dispatcher: Dispatcher, as_of_ms: int, now
         await asyncio.sleep(0)
     items = []
     for place, (_, key) in enumerate(worst, 1):
+        if not inventory.tally.is_harmed(key):  # since the last turn of the event loop
+            continue
         items.append(_describe(inventory, dispatcher, key, place, now))
         if items[-1].hurt_total > SHARDS_LISTED:  # it may have thousands of segments
             await asyncio.sleep(0)

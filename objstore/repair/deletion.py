@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
@@ -132,25 +133,25 @@ class Deletion:
         gone: set[BlobId] = set()
         for first in range(0, len(refs), BLOBS_AT_ONCE):
             some = refs[first : first + BLOBS_AT_ONCE]
-            gone |= await self._erase({ref.id: _fragments(_segments(ref), ref.k + ref.m) for ref in some})
+            gone |= await self._erase({ref.id: partial(_fragments_of, ref) for ref in some})
         return gone
 
     async def orphan(self, blob: BlobId, segments: Sequence[bytes], shards: int) -> None:
         """Of which nobody has said that it may go: so if they are many, something may be wrong here."""
         if self._breaker.allows(self._clock.monotonic(), len(segments) * shards):
-            await self._erase({blob: _fragments(segments, shards)})
+            await self._erase({blob: partial(_fragments, segments, shards)})
         else:
             self.tripped = True
 
-    async def _erase(self, wanted: Mapping[BlobId, Sequence[bytes]]) -> set[BlobId]:
-        """As `blobs`. `wanted`: the fragments of each."""
+    async def _erase(self, wanted: Mapping[BlobId, Callable[[], list[bytes]]]) -> set[BlobId]:
+        """As `blobs`. `wanted`: gives the fragments of each; while a node is away most tries ask nobody."""
         confirmed = {blob: self._gone_from.setdefault(blob, {}) for blob in wanted}
         topology = self._inventory.topology
         members = {node for node in topology.node_ids if node not in topology.map.newest.out}
         owed = {node: [blob for blob in wanted if node not in confirmed[blob]] for node in topology.node_ids}
 
         async def one(node: NodeId) -> None:
-            fragments = [fragment for blob in owed[node] for fragment in wanted[blob]]
+            fragments = [fragment for blob in owed[node] for fragment in wanted[blob]()]
             try:
                 for first in range(0, len(fragments), FRAGMENTS_PER_CALL):
                     await self._together.erase(node, fragments[first : first + FRAGMENTS_PER_CALL])
@@ -165,8 +166,8 @@ class Deletion:
         return {blob for blob, nodes in confirmed.items() if members <= nodes.keys()}
 
 
-def _segments(ref: BlobRef) -> list[bytes]:
-    return [ref.id + number.to_bytes(4, "big") for number in range(ref.segments)]
+def _fragments_of(ref: BlobRef) -> list[bytes]:
+    return _fragments([ref.id + number.to_bytes(4, "big") for number in range(ref.segments)], ref.k + ref.m)
 
 
 def _fragments(segments: Sequence[bytes], shards: int) -> list[bytes]:

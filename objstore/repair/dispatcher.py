@@ -148,7 +148,7 @@ class Dispatcher:
         return Left(0, sum(size for size, _ in written), round(sum(size * scale for size, scale in written)))
 
     def parked(self) -> tuple[Counter[Parked], Left]:
-        """How many of each, and what would be to be done about them."""
+        """How many of each, and what would be to be done about those that are damaged."""
         return +self._parking.counts, self._parking.left
 
     @property

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable
 from enum import Enum
 
-from objstore.repair.tally import Flaw, Left
+from objstore.repair.tally import Flaw, Harm, Left
 
 
 class Parked(Enum):
@@ -24,12 +24,12 @@ class Parking:
     def __init__(self) -> None:
         self._parked: dict[bytes, tuple[Parked, Flaw]] = {}
         self.counts: Counter[Parked] = Counter()
-        self._to_write = self._traffic = 0
+        self._segments = self._to_write = self._traffic = 0
 
     @property
     def left(self) -> Left:
-        """What would be to be done about them."""
-        return Left(len(self._parked), self._to_write, self._traffic)
+        """What would be to be done about those that are damaged."""
+        return Left(self._segments, self._to_write, self._traffic)
 
     def why(self, segment: bytes) -> Parked | None:
         return self._parked[segment][0] if segment in self._parked else None
@@ -53,10 +53,12 @@ class Parking:
     def release(self) -> Iterable[bytes]:
         """All, which are parked no longer."""
         parked, self._parked, self.counts = self._parked, {}, Counter()
-        self._to_write = self._traffic = 0
+        self._segments = self._to_write = self._traffic = 0
         return parked
 
     def _count(self, why: Parked, flaw: Flaw, sign: int) -> None:
         self.counts[why] += sign
-        self._to_write += sign * flaw.to_write
-        self._traffic += sign * flaw.traffic
+        if flaw.harm is Harm.DAMAGED:
+            self._segments += sign
+            self._to_write += sign * flaw.to_write
+            self._traffic += sign * flaw.traffic

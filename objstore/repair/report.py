@@ -42,7 +42,8 @@ class Situation:
     live: int
     debt: int = 0  # objects, and parts of uploads, that miss something
     misplaced: int = 0  # ... that are whole, but not where they belong
-    left: Left = _NOTHING  # of the repair
+    left: Left = _NOTHING  # of the repair,
+    left_parked: Left = _NOTHING  # ... and of that, what cannot be helped now: it is not done, and not waited for
     left_to_move: Left = _NOTHING
     in_flight: Left = _NOTHING  # what jobs that go on have done already: it is still counted as left
     restored: int = 0  # objects that left the debt since this leader began
@@ -288,7 +289,8 @@ class Ledger:
         rates = episode.speed.rates(now)
         eta = None
         if plain.state in ("running", "throttled"):
-            eta = episode.speed.eta_s(now, left.segments, left.traffic - flying.traffic)
+            doable = left.without(situation.left_parked) if episode.kind == "repair" else left
+            eta = episode.speed.eta_s(now, doable.segments, doable.traffic - flying.traffic)
         return msgspec.structs.replace(
             plain,
             done=done,

@@ -132,6 +132,9 @@ class Tally:
         """Keys of all objects and parts with something to do, each with its rank as that of a `Flaw`; parts last."""
         return self._harmed | dict.fromkeys(self.parts, len(self.histogram) - 1)
 
+    def is_harmed(self, key: bytes) -> bool:
+        return key in self._harmed or key in self.parts
+
     def count(self, harm: Harm) -> int:
         """Objects and parts."""
         return self.objects[harm] + sum(one is harm for one in self.parts.values())

@@ -58,6 +58,18 @@ def test_the_worst_come_first_and_each_says_where_why_and_what_next() -> None:
     run(main, 1)
 
 
+def test_what_is_deleted_while_the_list_is_made_is_not_in_it() -> None:
+    async def main() -> None:
+        bench = Bench(2)
+        listing = asyncio.create_task(listed(bench))
+        await asyncio.sleep(0)
+        bench.inventory.set_record(0, bench.inventory.users_of(bench.blobs[0].id)[0], None)
+        bench.judge()
+        assert [one.key for one in await listing] == ["key1"]
+
+    run(main, 2)
+
+
 def test_a_node_that_does_not_answer_is_named() -> None:
     async def main() -> None:
         bench = Bench(3, missing=0)

@@ -24,7 +24,7 @@ from objstore.repair.pace import Pace
 from objstore.repair.parking import Parked
 from objstore.repair.record import Record
 from objstore.repair.settings import RepairSettings
-from objstore.repair.tally import Harm
+from objstore.repair.tally import Harm, Left
 from tests.sim.loop import run
 from tests.unit.repair.acceptors import Seeded, StillClock
 
@@ -251,6 +251,17 @@ def test_what_is_found_whole_and_hurt_again_while_others_have_their_turn_ends_no
         asyncio.get_running_loop().call_later(1, bench.judge)
         await bench.work(5)
         assert changes and len(bench.executor.done) == 1
+
+    run(main, 3)
+
+
+def test_moves_that_wait_for_room_are_not_taken_off_what_is_left_to_repair() -> None:
+    async def main() -> None:
+        bench = Bench(1, missing=0)
+        misplace(bench, bench.blobs[0])
+        bench.silence = Silence(full=frozenset(NODES))
+        await bench.work(2)
+        assert bench.dispatcher.parked() == ({Parked.NO_ROOM: 1}, Left())
 
     run(main, 3)
 

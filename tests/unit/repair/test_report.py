@@ -94,6 +94,21 @@ def test_an_episode_counts_the_debt_that_is_left_and_ends_with_a_receipt() -> No
     ]
 
 
+def test_what_cannot_be_helped_now_is_not_done_and_has_no_share_in_the_time_that_is_left() -> None:
+    def progress(parked: Left) -> RepairProgress:
+        ledger = Ledger()
+        hurt = replace(QUIET, debt=10, left=left(10, 1000), in_work=2)
+        for at in range(1, 6):
+            ledger.progress(at, 1000 * at, hurt)
+            ledger.moved(at + 0.5, "repair", 500, 100)
+            ledger.finished(at + 0.5, "repair", 500, 0.1, 100)
+        return ledger.progress(6.0, 6_000, replace(hurt, debt=5, restored=5, left=left(5, 500), left_parked=parked))
+
+    free, parked = progress(Left()), progress(left(4, 400))
+    assert (parked.bytes_done, parked.bytes_total) == (free.bytes_done, free.bytes_total) == (500, 1000)
+    assert (parked.eta_s, free.eta_s) == (1 + TAIL_S, 5 + TAIL_S)
+
+
 def test_a_rebalance_is_an_episode_of_its_own_and_waits_out_a_repair() -> None:
     ledger = Ledger()
     moving = replace(QUIET, misplaced=8, left_to_move=left(8, 800), in_work=2, only_moves=True)
