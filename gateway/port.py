@@ -184,6 +184,11 @@ class Engine(Protocol):
     ) -> Deleted:
         """`bypass`: governance retention does not count. `came_at`: see `put_object`. ObjectLocked."""
 
+    async def purge_versions(
+        self, bucket: str, key: str, version_ids: Sequence[str], *, bypass: bool = False, came_at: float = inf
+    ) -> dict[str, Deleted]:
+        """As `delete_object` of each, by one change. To those that it leaves out nothing has happened."""
+
     async def listed(self, bucket: str, question: Hashable, make: Callable[[], Awaitable[bytes]]) -> bytes:
         """What `make` makes, of nothing but `question` and lists of the bucket's objects or versions; or what it made
         for an equal question, while these are the same."""

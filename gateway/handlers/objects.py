@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from itertools import chain
+from contextlib import suppress
 from typing import TypeAlias
 
 from aiohttp import web
@@ -35,6 +35,7 @@ from gateway.s3.reads import check_stranger, describe, version_headers
 from gateway.s3.router import check_version_id
 from objstore.engine.admission import Ticket
 from objstore.engine.tasks import apart
+from objstore.engine.types import Deleted
 from objstore.model.errors import ObjstoreError
 
 _Result: TypeAlias = answers.Deleted | answers.DeleteFailure
@@ -123,8 +124,8 @@ async def delete_objects(call: Call) -> web.StreamResponse:
 
 
 async def _delete_all(call: Call, entries: Sequence[DeleteEntry], ticket: Ticket) -> list[_Result]:
-    """Versions of one key go one after the other: all are in one register, and many changes of it at once would only be
-    in each other's way."""
+    """Versions of one key go together, or else one after the other: all are in one register, and many changes of it at
+    once would only be in each other's way."""
     by_key: dict[str, list[int]] = {}
     for place, entry in enumerate(entries):
         by_key.setdefault(entry.key, []).append(place)
@@ -133,11 +134,13 @@ async def _delete_all(call: Call, entries: Sequence[DeleteEntry], ticket: Ticket
     results: dict[int, _Result] = {}
 
     async def work() -> None:
-        for place in chain.from_iterable(left):
-            results[place] = await _delete_one(call, entries[place], began)
-            if isinstance(results[place], answers.Deleted):
-                ticket.note_progress()
-            await asyncio.sleep(0)  # a key that never was takes no waiting
+        for places in left:
+            together = await _purge(call, [entries[place] for place in places], began) if len(places) > 1 else {}
+            for place in places:
+                results[place] = together.get(entries[place]) or await _delete_one(call, entries[place], began)
+                if isinstance(results[place], answers.Deleted):
+                    ticket.note_progress()
+                await asyncio.sleep(0)  # a key that never was takes no waiting
 
     async with asyncio.TaskGroup() as group:
         for _ in range(ticket.weight):
@@ -150,17 +153,38 @@ def _names_a_digest(headers: Mapping[str, str]) -> bool:
 
 
 async def _check_delete(call: Call, entry: DeleteEntry) -> None:
-    """Each key of a DeleteObjects is decided alone. S3Error AccessDenied."""
+    """Each key of a DeleteObjects is decided alone. S3Error: AccessDenied, or that it cannot be."""
+    check_key(entry.key)
+    check_version_id(entry.version_id)
     need = actions.of_object("DeleteObject", call.bucket, entry.key, entry.version_id)
     await call.access.check(need)
     if locks.bypasses(call.headers):
         await call.access.check(actions.of_object("BypassGovernanceRetention", call.bucket, entry.key))
 
 
+async def _purge(call: Call, entries: Sequence[DeleteEntry], began: float) -> dict[DeleteEntry, _Result]:
+    """Of those entries of one key that need no change of their own. None where their order may matter."""
+    key = entries[0].key
+    if any(entry.version_id is None or entry != DeleteEntry(key, entry.version_id) for entry in entries):
+        return {}
+    allowed: dict[str, DeleteEntry] = {}
+    for entry in entries:
+        with suppress(S3Error, ObjstoreError):  # `_delete_one` says why
+            await _check_delete(call, entry)
+            allowed[entry.version_id or ""] = entry
+    if not allowed:
+        return {}
+    try:
+        bypass = locks.bypasses(call.headers)
+        done = await call.engine.purge_versions(call.bucket, key, list(allowed), bypass=bypass, came_at=began)
+    except ObjstoreError as error:
+        mapped = as_s3_error(error, call.trace)
+        return {entry: _failure(entry, mapped) for entry in allowed.values()}
+    return {allowed[id]: _deleted(allowed[id], did) for id, did in done.items()}
+
+
 async def _delete_one(call: Call, entry: DeleteEntry, began: float) -> _Result:
     try:
-        check_key(entry.key)
-        check_version_id(entry.version_id)
         await _check_delete(call, entry)
         condition = entry_condition(entry.etag, entry.size, entry.modified)
         bypass = locks.bypasses(call.headers)
@@ -168,7 +192,14 @@ async def _delete_one(call: Call, entry: DeleteEntry, began: float) -> _Result:
             call.bucket, entry.key, entry.version_id, condition=condition, bypass=bypass, came_at=began
         )
     except (S3Error, ObjstoreError) as error:
-        mapped = as_s3_error(error, call.trace)
-        return answers.DeleteFailure(entry.key, mapped.code, mapped.message, entry.version_id)
+        return _failure(entry, as_s3_error(error, call.trace))
+    return _deleted(entry, did)
+
+
+def _failure(entry: DeleteEntry, error: S3Error) -> answers.DeleteFailure:
+    return answers.DeleteFailure(entry.key, error.code, error.message, entry.version_id)
+
+
+def _deleted(entry: DeleteEntry, did: Deleted) -> answers.Deleted:
     marker_id = did.version_id if did.marker or did.was_marker else None
     return answers.Deleted(entry.key, entry.version_id, marker_id)

@@ -12,9 +12,9 @@ from typing import NamedTuple
 from gateway.s3 import tags, xml
 from gateway.s3.checksums import ALGORITHMS, decode
 from gateway.s3.errors import S3Error
-from objstore.model.limits import LIST_PAGE_MAX, PARTS_MAX, XML_BODY_BYTES_MAX
+from objstore.model.limits import DELETES_MAX, PARTS_MAX, XML_BODY_BYTES_MAX
 
-_DELETE_ELEMENTS_MAX = 10 * LIST_PAGE_MAX  # an Object has six at most
+_DELETE_ELEMENTS_MAX = 10 * DELETES_MAX  # an Object has six at most
 _CHECKSUM_ELEMENTS = {"Checksum" + algorithm.upper(): algorithm for algorithm in ALGORITHMS}
 
 
@@ -42,8 +42,8 @@ def parse_delete(body: bytes) -> DeleteRequest:
     root = _parse(body, "Delete", elements_max=_DELETE_ELEMENTS_MAX)
     _only_known(root, "Object", "Quiet")
     objects = root.all("Object")
-    if not 1 <= len(objects) <= LIST_PAGE_MAX:
-        raise _malformed(f"Delete must name 1 to {LIST_PAGE_MAX} objects, not {len(objects)}")
+    if not 1 <= len(objects) <= DELETES_MAX:
+        raise _malformed(f"Delete must name 1 to {DELETES_MAX} objects, not {len(objects)}")
     return DeleteRequest(tuple(map(_delete_entry, objects)), _boolean("Quiet", _text(root, "Quiet")))
 
 

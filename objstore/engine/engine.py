@@ -19,6 +19,7 @@ from objstore.engine.moving import ObjectKeys
 from objstore.engine.multipart import Multipart
 from objstore.engine.objects import Objects
 from objstore.engine.peers import Peers
+from objstore.engine.purging import Purges
 from objstore.engine.quotas import Quotas, UsageSource
 from objstore.engine.reach import Reachability
 from objstore.engine.reading import BlobReader
@@ -75,6 +76,7 @@ class Operations:
         self.read = objects.read
         self.peek_data = objects.peek
         self.delete_object = objects.delete
+        self.purge_versions = Purges(keys, self._buckets, clock).purge
         self.listed = Listed(self._buckets, registers.still).get
         self.list_objects = lists.objects
         self.list_versions = lists.versions

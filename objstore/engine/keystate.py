@@ -23,7 +23,7 @@ What an unfinished PUT has stored is given up by the register's `ids_floor` (obj
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import lru_cache
 from itertools import accumulate
 
@@ -113,20 +113,26 @@ def placed(state: KeyState, version: ObjectVersion, now_ms: int) -> KeyState:
 
     ObjectLocked if that one must be kept, TooManyVersions."""
     if not state.versions:
-        return _retiring(state, (version,), None, now_ms, migration=b"")
+        return _retiring(state, (version,), (), now_ms, migration=b"")
     old = next((one for one in state.versions if one.null), None) if version.null else None
     if old is not None:
         check_unlocked(old.lock, now_ms, bypass=False)
     elif len(state.versions) >= limits.VERSIONS_MAX:
         raise TooManyVersions(f"the key has {len(state.versions)} versions and can hold no more; delete some of them")
     others = tuple(one for one in state.versions if one is not old)
-    return _retiring(state, (version, *others), old, now_ms, migration=b"")
+    return _retiring(state, (version, *others), () if old is None else (old,), now_ms, migration=b"")
 
 
 def removed(state: KeyState, version: ObjectVersion, now_ms: int, migration: bytes = b"") -> KeyState:
     """Without this version, for good. `migration`: as of `buried`."""
-    left = tuple(one for one in state.versions if one is not version)
-    return _retiring(state, left, version, now_ms, migration=b"" if left else migration)
+    return removed_all(state, (version,), now_ms, migration)
+
+
+def removed_all(state: KeyState, gone: Sequence[ObjectVersion], now_ms: int, migration: bytes = b"") -> KeyState:
+    """As `removed` of each, in one pass."""
+    ids = {one.version_id for one in gone}
+    left = tuple([one for one in state.versions if one.version_id not in ids])
+    return _retiring(state, left, gone, now_ms, migration=b"" if left else migration)
 
 
 def buried(state: KeyState, migration: bytes) -> KeyState:
@@ -159,13 +165,18 @@ def _check_size(body: bytes) -> None:
 
 
 def _retiring(
-    state: KeyState, versions: tuple[ObjectVersion, ...], gone: ObjectVersion | None, now_ms: int, *, migration: bytes
+    state: KeyState,
+    versions: tuple[ObjectVersion, ...],
+    gone: Sequence[ObjectVersion],
+    now_ms: int,
+    *,
+    migration: bytes,
 ) -> KeyState:
     """`migration`: as of `buried`."""
     retired = state.retired
-    if gone is not None and (blobs := own_blobs(gone)):
+    if gone and (blobs := {blob.id: blob for one in gone for blob in own_blobs(one)}):
         kept = lent_ids(state) | {blob.id for version in versions for blob in version.blobs}
-        retired = (*retired, *(Retired(blob, now_ms) for blob in blobs if blob.id not in kept))
+        retired = (*retired, *(Retired(blob, now_ms) for blob in blobs.values() if blob.id not in kept))
     return msgspec.structs.replace(state, versions=versions, retired=retired, gone=migration)
 
 

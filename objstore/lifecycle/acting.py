@@ -7,14 +7,12 @@ from dataclasses import dataclass
 import msgspec
 
 from objstore.engine.announcing import Announcement
-from objstore.engine.keystate import placed, removed, settled_state, written
+from objstore.engine.keystate import placed, removed_all, settled_state, written
 from objstore.lifecycle.rules import Action, Deed, due, due_of
 from objstore.model.lifecycle import Done, LifecycleRule
 from objstore.model.notification import EXPIRED, EXPIRED_MARKED
 from objstore.model.records import ObjectVersion
 from objstore.register.change import Change, Outcome
-
-AT_ONCE = 256  # versions of a key in one change
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,23 +35,21 @@ def change_of(intent: Intent) -> Change:
     nothing: one change makes one event, because events go by the ballot of their change. StillLeaving: the key is being
     renamed, and waits for the next round."""
     tells = intent.tell.may_want(EXPIRED) or intent.tell.may_want(EXPIRED_MARKED)
-    at_once = 1 if tells else AT_ONCE
+    at_once = 1 if tells else None
 
     def change(body: bytes) -> Outcome:
         state = settled_state(body)
         now = due(intent.key, state, intent.rules, intent.now_ms, intent.day_ms, versioned=intent.versioned)
-        new, done = state, Done()
-        for action in due_of(intent.seen, now)[:at_once]:
-            version = action.version
-            if action.deed is Deed.MARK:
-                new = placed(new, intent.marker, intent.now_ms)
-                new = intent.tell.of(new, EXPIRED_MARKED, intent.marker, intent.now_ms)
-                done = done.plus(Done(marked=1))
-            else:
-                new = intent.tell.of(
-                    removed(new, version, intent.now_ms, intent.migration), EXPIRED, version, intent.now_ms
-                )
-                done = done.plus(Done(expired=1, expired_bytes=version.size))
+        actions = due_of(intent.seen, now)[:at_once]
+        gone = [action.version for action in actions if action.deed is Deed.REMOVE]
+        done = Done(expired=len(gone), expired_bytes=sum([one.size for one in gone]), marked=len(actions) - len(gone))
+        new = state
+        if gone:
+            new = removed_all(new, gone, intent.now_ms, intent.migration)
+            new = intent.tell.of(new, EXPIRED, gone[0], intent.now_ms)
+        if done.marked:
+            new = placed(new, intent.marker, intent.now_ms)
+            new = intent.tell.of(new, EXPIRED_MARKED, intent.marker, intent.now_ms)
         return written(state, new, result=msgspec.msgpack.encode(done)) if new is not state else Outcome()
 
     return change

@@ -84,6 +84,7 @@ class ReadThrough:
         engine.put_object = self._after_copy(engine.put_object)
         engine.complete_upload = self._after_copy(engine.complete_upload)
         engine.delete_object = self._after_copy(engine.delete_object)
+        engine.purge_versions = self._after_copy(engine.purge_versions)
         engine.head_object = self.head
         engine.read = self.read
 

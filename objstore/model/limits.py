@@ -14,6 +14,7 @@ PUT_SIZE_MAX = 5 * GIB  # S3: one PutObject or one part
 PARTS_MAX = 10_000  # S3
 PART_SIZE_MIN = 5 * MIB  # S3: every part but the last
 LIST_PAGE_MAX = 1000  # S3: MaxKeys, MaxParts, MaxUploads
+DELETES_MAX = 1000  # S3: entries of one DeleteObjects
 XML_BODY_BYTES_MAX = 8 * MIB  # DeleteObjects with 1000 long keys, CompleteMultipartUpload with 10,000 parts
 
 CELL_SIZE = 256 * KIB  # one checksummed unit of a shard; a stripe is k of them
@@ -49,5 +50,6 @@ CONNECT_TIMEOUT_S = 1.0
 assert CELL_SIZE + 4 * KIB < RPC_PAYLOAD_BYTES_MAX <= FRAME_BYTES_MAX - MIB
 assert INLINE_SIZE_MAX <= INLINE_KEPT_MAX < CELL_SIZE
 assert KEY_STATE_BYTES_MAX + 4 * INLINE_KEPT_MAX < SCAN_BYTES_MAX < FRAME_BYTES_MAX // 4  # nodes take no larger value
+assert KEY_STATE_BYTES_MAX + 4 * INLINE_KEPT_MAX + OPS_KEPT_MAX * DELETES_MAX < SCAN_BYTES_MAX  # a byte of result each
 assert SEGMENT_SIZE % CELL_SIZE == 0
 assert RPC_TIMEOUT_S < OPERATION_TIMEOUT_S

@@ -269,6 +269,19 @@ def test_a_deletion_of_many_is_decided_key_by_key(world: World) -> None:
     assert [(one["Key"], one["Code"]) for one in did["Errors"]] == [("b/y", "AccessDenied")]
 
 
+def test_versions_that_are_deleted_together_are_decided_one_by_one(world: World) -> None:
+    world.root.put_bucket_versioning(Bucket="mine", VersioningConfiguration={"Status": "Enabled"})
+    ids = [world.root.put_object(Bucket="mine", Key="v", Body=b"x")["VersionId"] for _ in range(3)]
+    kept = {"StringEquals": {"s3:VersionId": ids[1]}}
+    world.root.put_bucket_policy(Bucket="mine", Policy=policy(
+        allow("s3:DeleteObjectVersion", ARN + "mine/v", "Deny", Principal="*", Condition=kept)))  # fmt: skip
+    did = world.root.delete_objects(Bucket="mine", Delete={"Objects": [{"Key": "v", "VersionId": id} for id in ids]})
+    assert [(one["VersionId"], one["Code"]) for one in did["Errors"]] == [(ids[1], "AccessDenied")]
+    assert [one["VersionId"] for one in world.root.list_object_versions(Bucket="mine", Prefix="v")["Versions"]] == [
+        ids[1]
+    ]
+
+
 def test_the_root_can_always_undo_the_policy_of_a_bucket(world: World) -> None:
     document = policy(allow("s3:*", [ARN + "mine", ARN + "mine/*"], "Deny", Principal="*"))
     world.root.put_bucket_policy(Bucket="mine", Policy=document)

@@ -175,6 +175,15 @@ def test_a_version_that_is_deleted_for_good_does_not_come_back(moving: Migration
     assert error_of(lambda: body(moving.new, "other")) == (404, "NoSuchKey")
 
 
+def test_a_key_whose_last_versions_are_deleted_together_does_not_come_back(moving: Migration) -> None:
+    moving.new.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+    ids = [moving.new.put_object(Bucket=BUCKET, Key="k", Body=b"new")["VersionId"] for _ in range(2)]
+    moving.old.put_object(Bucket=BUCKET, Key="k", Body=b"old")
+    moving.begin()
+    moving.new.delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": "k", "VersionId": id} for id in ids]})
+    assert error_of(lambda: body(moving.new, "k")) == (404, "NoSuchKey")
+
+
 def test_a_delete_of_an_earlier_migration_does_not_count(moving: Migration) -> None:
     moving.old.put_object(Bucket=BUCKET, Key="k", Body=b"old")
     moving.begin()

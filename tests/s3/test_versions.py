@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
 
+from objstore.engine.keystate import state_of
+from objstore.model.records import Register, register_of
 from tests.s3.conftest import Endpoint, make_client
 from tests.s3.errors import error_code, status_of
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, local_gateway
@@ -215,7 +218,52 @@ def test_a_version_id_that_cannot_be_is_an_invalid_argument(s3: Any, bucket: str
     assert error_code(s3.delete_object, Bucket=bucket, Key="k", VersionId=version) == "InvalidArgument"
 
 
-def test_many_versions_of_a_key_are_deleted_one_after_the_other_and_other_keys_meanwhile() -> None:
+def test_many_versions_of_a_key_go_by_one_change_with_the_answers_of_single_deletes() -> None:
+    engine = MemoryEngine()
+    with local_gateway(engine) as gateway:
+        s3 = make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))
+        s3.create_bucket(Bucket="bkt", ObjectLockEnabledForBucket=True)
+        bodies = {put(s3, "bkt", "k", body): body for body in map(os.urandom, (5, 40_000, 7, 9, 50_000, 11, 13))}
+        first, large, held, governed, kept_large, gone, kept = bodies
+        marker = s3.delete_object(Bucket="bkt", Key="k")["VersionId"]
+        s3.put_object_legal_hold(Bucket="bkt", Key="k", VersionId=held, LegalHold={"Status": "ON"})
+        retention = {"Mode": "GOVERNANCE", "RetainUntilDate": datetime(2140, 1, 1, tzinfo=UTC)}
+        s3.put_object_retention(Bucket="bkt", Key="k", VersionId=governed, Retention=retention)
+        (register,) = [key for key in engine.registers.values if key.name == b"k"]  # type: ignore[attr-defined]
+
+        def stored() -> Register:
+            return register_of(engine.registers.values[register].state)  # type: ignore[attr-defined]
+
+        def delete(*ids: str, **options: Any) -> Any:
+            named = [{"Key": "k", "VersionId": id} for id in ids]
+            return s3.delete_objects(Bucket="bkt", Delete={"Objects": named}, **options)
+
+        changes = len(stored().ops)
+        answer = delete(gone, held, marker, NO_SUCH, "nonsense", large, "null", governed, first, gone)
+        assert len(stored().ops) == changes + 1
+        assert [one["VersionId"] for one in answer["Deleted"]] == [gone, marker, NO_SUCH, large, "null", first, gone]
+        assert [one.get("DeleteMarkerVersionId") for one in answer["Deleted"]] == [None, marker, *[None] * 5]
+        refused = [(one["VersionId"], one["Code"]) for one in answer["Errors"]]
+        assert refused == [(held, "AccessDenied"), ("nonsense", "InvalidArgument"), (governed, "AccessDenied")]
+        assert [one.blob.size for one in state_of(stored().body).retired] == [len(bodies[large])]
+        assert [one[1] for one in versions(s3, "bkt")] == [kept, kept_large, governed, held]
+        assert all(body_of(s3, "bkt", "k", id) == bodies[id] for id in (kept, kept_large, governed, held))
+        assert len(delete(held, governed, kept, BypassGovernanceRetention=True)["Errors"]) == 1
+        assert [one[1] for one in versions(s3, "bkt")] == [kept_large, held]
+        assert len(stored().ops) == changes + 2
+
+
+def test_entries_of_a_key_with_a_condition_or_without_a_version_keep_their_order(s3: Any, bucket: str) -> None:
+    enable(s3, bucket)
+    old, new = put(s3, bucket, "k", b"old"), put(s3, bucket, "k", b"new")
+    etag = s3.head_object(Bucket=bucket, Key="k")["ETag"]
+    objects = [{"Key": "k", "ETag": etag}, {"Key": "k", "VersionId": new}, {"Key": "k", "VersionId": old, "ETag": etag}]
+    answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": objects})
+    assert [(one["VersionId"], one["Code"]) for one in answer["Errors"]] == [(old, "PreconditionFailed")]
+    assert [one[1] for one in versions(s3, bucket)] == [old, answer["Deleted"][0]["DeleteMarkerVersionId"]]
+
+
+def test_single_deletes_of_a_key_go_one_after_the_other_and_other_keys_meanwhile() -> None:
     """All versions of a key are in one register. Who changes it 32 times at once on a busy cluster gets nowhere."""
     engine = MemoryEngine()
     delete, under_way, most = engine.delete_object, Counter[str](), Counter[str]()
@@ -233,7 +281,7 @@ def test_many_versions_of_a_key_are_deleted_one_after_the_other_and_other_keys_m
         s3 = make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))
         s3.create_bucket(Bucket="bkt")
         enable(s3, "bkt")
-        named = [{"Key": key, "VersionId": put(s3, "bkt", key, b"x")} for _ in range(10) for key in ("a", "b", "c")]
+        named = [{"Key": key, "VersionId": put(s3, "bkt", key, b"x"), "ETag": "*"} for key in "abc" * 10]
         assert len(s3.delete_objects(Bucket="bkt", Delete={"Objects": named})["Deleted"]) == 30
         assert versions(s3, "bkt") == []
     assert most == {"a": 1, "b": 1, "c": 1, "all": 3}

@@ -27,11 +27,7 @@ CANARIES = (
     Canary(
         "borrowed blobs retired",
         KEYSTATE,
-        (
-            Edit(
-                "if gone is not None and (blobs := own_blobs(gone)):", "if gone is not None and (blobs := gone.blobs):"
-            ),
-        ),
+        (Edit("for blob in own_blobs(one)}", "for blob in one.blobs}"),),
         "ambush renames",
         "INV-24: whoever deletes a renamed object takes the bytes away that a name before it still shows",
         limit=30,

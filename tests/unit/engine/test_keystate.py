@@ -26,6 +26,7 @@ from objstore.engine.keystate import (
     newest,
     placed,
     removed,
+    removed_all,
     state_in,
     state_of,
     with_attempt,
@@ -99,6 +100,13 @@ def test_blobs_that_two_versions_share_outlive_one_of_them() -> None:
     state = removed(placed(placed(KeyState(), old, 1), new, 2), old, 3)
     assert not state.retired
     assert [one.blob.id for one in removed(state, new, 4).retired] == [ref(1).id, ref(2).id]
+
+
+def test_versions_that_go_together_retire_each_blob_once_and_none_that_stays() -> None:
+    one, two, three = (version(ref(n), ref(n + 1), id=b"%d" % n, null=False) for n in (1, 2, 3))
+    state = removed_all(KeyState((three, two, one)), (one, two), 4)
+    assert state.versions == (three,)
+    assert [retired.blob.id for retired in state.retired] == [ref(1).id, ref(2).id]
 
 
 def test_inline_bodies_follow_each_other_in_the_order_of_versions() -> None:

@@ -134,6 +134,16 @@ def test_each_kind_of_write_is_told_in_order_and_then_forgotten() -> None:
     play(script)
 
 
+def test_versions_of_whose_end_somebody_is_to_be_told_do_not_go_together() -> None:
+    async def script(store: Store) -> None:
+        await store.begin(versioning="Enabled")
+        ids = [await store.put("k"), await store.put("k")]
+        assert await store.engine.purge_versions("b", "k", ids) == {}
+        assert len((await store.engine.list_versions("b")).entries) == 2
+
+    play(script)
+
+
 def test_versions_are_named_and_a_delete_marker_is_one() -> None:
     async def script(store: Store) -> None:
         await store.begin(versioning="Enabled")
