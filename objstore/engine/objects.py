@@ -164,9 +164,15 @@ class Objects:
         bucket = await self._buckets.get(bucket_name)
         asked = self._buckets.ask(bucket_name, came_at)
         try:
-            if _kept_size(size, sealing) > limits.INLINE_SIZE_MAX:  # fragments name their bucket: not one that is gone
+            kept = _kept_size(size, sealing)
+            inline = kept <= limits.INLINE_SIZE_MAX and not (
+                bucket.versioning == ENABLED and self._seems_crowded(bucket.id, key, kept)
+            )
+            if not inline:  # fragments name their bucket: not one that is gone
                 bucket = await self._buckets.told(bucket_name, asked)
-            stored = await self.store(bucket, bucket_name, key, body, size, headers, content_md5, sealing=sealing)
+            stored = await self.store(
+                bucket, bucket_name, key, body, size, headers, content_md5, inline=inline, sealing=sealing
+            )
             try:
                 added = finish() if finish is not None else {}
                 bucket = await self._buckets.told(bucket_name, asked)
@@ -190,6 +196,11 @@ class Objects:
         confirmed = await self._buckets.confirm(bucket_name, bucket.id, is_own=True)
         data = b"" if version.blobs else stored.data
         return info_of(bucket_name, key, version, data, versioned=bool(confirmed.versioning))
+
+    def _seems_crowded(self, bucket: BucketId, key: str, size: int) -> bool:
+        """That the register has no room for so many bytes more: to be told so takes a round with all its versions."""
+        last = self._registers.recall(_key(bucket, key))
+        return last is not None and len(last.data) + size > limits.INLINE_KEPT_MAX
 
     async def _commit_anyhow(
         self,

@@ -101,6 +101,10 @@ class Registers:
         copied = self._vouching.peek(key.pack(), self._peers.topology.tag_of(key))
         return ABSENT if copied is None and self.is_absent(key) else copied
 
+    def recall(self, key: RegisterKey) -> Value | None:
+        """What it was lately, if that is known: good for a guess, and for nothing that is promised."""
+        return self._vouching and self._vouching.recall(key.pack(), self._peers.topology.tag_of(key))
+
     def is_absent(self, key: RegisterKey) -> bool:
         """True: a read would find nothing, not even a tombstone (INV-34). False: it may."""
         if self._vouching is None or self._boards is None:

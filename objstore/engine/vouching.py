@@ -91,6 +91,11 @@ class Vouching:
         copy = self._find(key, tag)
         return None if copy is None or self._to_ask(key, copy) else copy.value
 
+    def recall(self, key: bytes, tag: int) -> Value | None:
+        """The copy, for which nobody has vouched."""
+        copy = self._copies.find(key, tag)
+        return None if copy is None else copy.value
+
     async def read(self, key: bytes, tag: int, avoided: Collection[NodeId] = ()) -> Value | None:
         """The value as chosen at some moment between call and return; None: it has to be read, also where one of the
         `avoided` would have to be asked."""

@@ -72,6 +72,9 @@ class MemoryRegisters:
     def peek(self, key: RegisterKey) -> Value | None:
         return self.values.get(key, ABSENT) if self.boards else None
 
+    def recall(self, key: RegisterKey) -> Value | None:
+        return None
+
     def is_absent(self, key: RegisterKey) -> bool:
         return self.peek(key) is ABSENT
 
