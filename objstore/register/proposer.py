@@ -71,10 +71,11 @@ _NOTHING: Final = ZERO.pack()  # ballots are compared packed: it is the same ord
 
 
 class Promised(NamedTuple):
-    """A majority refuses lower ballots, and this process knows what it has accepted below: `value`, its data aside."""
+    """A majority refuses lower ballots, and this process knows what it has accepted below: `value`."""
 
     ballot: Ballot
     value: Value
+    has_data: bool = True  # False: `value` has some, which is left out
 
 
 class _Accepted(msgspec.Struct, frozen=True):
@@ -461,7 +462,7 @@ class ShortWrite(_Round):
     registers of the partition (INV-27), or with the last value, which this process wrote (INV-28).
 
     At most once for each `promised`. Where the register is not as it was then, a majority refuses. `decide` is called
-    at most once; what it decides other than to write something without the old data takes a WriteRound.
+    at most once; what it decides other than to write, or what needs old data that is not at hand, takes a WriteRound.
     """
 
     def __init__(
@@ -473,13 +474,14 @@ class ShortWrite(_Round):
         self._decide = decide
 
     def start(self) -> list[Send]:
-        decision = self._decide(self.promised.value)
-        if decision.value is None or decision.keep_data:
+        ballot, old, has_data = self.promised
+        decision = self._decide(old)
+        if decision.value is None or (decision.keep_data and not has_data):
             self.outcome = Retry.CONTENDED
             return []
+        new = decision.value._replace(data=decision.joined(old.data)) if decision.keep_data else decision.value
         self.accept_sent = True
-        done = Done(decision.value, decision.result)
-        return self._accept(self.promised.ballot.pack(), decision.value, done)
+        return self._accept(ballot.pack(), new, Done(new, decision.result))
 
     def more(self) -> list[Send]:
         return []

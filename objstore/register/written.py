@@ -18,6 +18,9 @@ from objstore.model.records import Value
 from objstore.register.proposer import Promised, Target
 
 BYTES_MAX: Final = 32 * MIB
+DATA_SHARE: Final = (
+    4  # one part in so many more is for data: what needs it, as tags or a new version, mostly comes soon
+)
 _OBJECTS_BYTES: Final = 500  # what Python needs for an entry besides the bytes in it
 
 
@@ -26,26 +29,36 @@ class _Last(msgspec.Struct, frozen=True, gc=False):  # there are many, and none 
     ballot: bytes
     listing: bytes
     state: bytes
+    is_bare: bool  # it has no data
     weight: int
 
 
 class Written:
-    """Up to `bytes_max`, without the data."""
+    """Up to `bytes_max`, and the data of the latest."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
         self._last: OrderedDict[bytes, _Last] = OrderedDict()  # the oldest first
+        self._data_bytes = 0
+        self._data: OrderedDict[bytes, bytes] = OrderedDict()  # of some of these, in the same order
 
     def keep(self, target: Target, ballot: Ballot, value: Value) -> None:
         """A majority has accepted `value` under `ballot`, which is ours."""
         if target.key in self._last:
             self.take(target)
         weight = len(target.key) + len(value.listing) + len(value.state) + _OBJECTS_BYTES
-        self._last[target.key] = _Last(target.tag, bytes(ballot), value.listing, value.state, weight)
+        self._last[target.key] = _Last(target.tag, bytes(ballot), value.listing, value.state, not value.data, weight)
         self._bytes += weight
+        if value.data:
+            self._data[target.key] = value.data
+            self._data_bytes += len(value.data)
+            while self._data_bytes * DATA_SHARE > self._bytes_max:
+                self._data_bytes -= len(self._data.popitem(last=False)[1])
         while self._bytes > self._bytes_max:
-            self._bytes -= self._last.popitem(last=False)[1].weight
+            key, oldest = self._last.popitem(last=False)
+            self._bytes -= oldest.weight
+            self._data_bytes -= len(self._data.pop(key, b""))
 
     def take(self, target: Target) -> Promised | None:
         """What the next value may be written under. It is gone then: a value that fails may be with some acceptor."""
@@ -53,12 +66,16 @@ class Written:
         if taken is None:
             return None
         self._bytes -= taken.weight
+        data = self._data.pop(target.key, b"")
+        self._data_bytes -= len(data)
         ballot = Ballot.unpack(taken.ballot)
         following = ballot.following
         if following is None:
             return None
-        return Promised(following, Value(taken.listing, taken.state, b"")) if taken.tag == target.tag else None
+        promised = Promised(following, Value(taken.listing, taken.state, data), taken.is_bare or bool(data))
+        return promised if taken.tag == target.tag else None
 
     def clear(self) -> None:
         self._last.clear()
-        self._bytes = 0
+        self._data.clear()
+        self._bytes = self._data_bytes = 0

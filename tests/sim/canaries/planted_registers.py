@@ -414,6 +414,14 @@ CANARIES = (
         "INV-28: a new owner, who has no floor, takes the next value of a register that was deleted and forgotten",
     ),
     Canary(
+        "next value without the data",
+        WRITTEN,
+        (Edit("Value(taken.listing, taken.state, data)", 'Value(taken.listing, taken.state, b"")'),),
+        "explorer",
+        "INV-28: a change that keeps the inline data is written in one round without them",
+        limit=20_000,
+    ),
+    Canary(
         "tombstone older than its memory",
         "objstore.register.forgetting",
         (Edit("max(Ballot.unpack(ballot).time, newest)", "Ballot.unpack(ballot).time"),),

@@ -61,9 +61,19 @@ def test_an_older_layout_ends_it() -> None:
 
 
 @pytest.mark.parametrize("decision", [Decision(None), Decision(NEW, keep_data=True)])
-def test_only_what_needs_nothing_of_the_old_data_is_written_so(decision: Decision) -> None:
-    machine = new_round(decision)
+def test_what_writes_nothing_or_needs_data_that_are_not_at_hand_is_not_written_so(decision: Decision) -> None:
+    machine = ShortWrite(TARGET, Promised(RESERVED, NEW._replace(data=b""), has_data=False), lambda _: decision)
     assert not machine.start() and machine.outcome is Retry.CONTENDED and not machine.accept_sent
+
+
+@pytest.mark.parametrize(("kept", "data"), [((), b"older"), (((3, 2),), b"der")])
+def test_data_that_are_at_hand_go_into_the_next_value(kept: tuple[tuple[int, int], ...], data: bytes) -> None:
+    decision = Decision(NEW, keep_data=True, kept=kept)
+    machine = ShortWrite(TARGET, Promised(RESERVED, NEW._replace(data=b"older")), lambda _: decision)
+    assert {send.payload for send in machine.start()} == {data}
+    for node in NODES[:3]:
+        machine.receive(node, RegAccepted(), b"")
+    assert machine.outcome == Done(NEW._replace(data=data), b"")
 
 
 def test_what_may_have_been_forgotten_is_known_to_the_decision() -> None:
@@ -116,10 +126,21 @@ def test_the_next_value_takes_the_next_ballot_once() -> None:
     written, ballot = Written(), BallotClock(7).next(3)
     written.keep(TARGET, ballot, NEW)
     assert written.take(TARGET._replace(key=b"other")) is None
-    assert written.take(TARGET) == Promised(Ballot(ballot.time, ballot.proposer + 1), NEW._replace(data=b""))
+    assert written.take(TARGET) == Promised(Ballot(ballot.time, ballot.proposer + 1), NEW)
     assert written.take(TARGET) is None, "what failed may be with some acceptor"
     written.keep(TARGET, ballot, NEW)
     assert written.take(TARGET._replace(tag=3)) is None and written.take(TARGET) is None
+
+
+def test_data_go_before_the_rest_and_are_then_said_to_be_missing() -> None:
+    written, ballots = Written(4000), BallotClock(7)
+    sizes = {b"bare": 0, b"old": 600, b"new": 600, b"replaced": 400}
+    for key, size in (*sizes.items(), (b"replaced", 0)):
+        written.keep(TARGET._replace(key=key), ballots.next(3), NEW._replace(data=bytes(size)))
+    taken = [written.take(TARGET._replace(key=key)) for key in sizes]
+    assert [(len(one.value.data), one.has_data) for one in taken if one] == [
+        (0, True), (0, False), (600, True), (0, True)
+    ]  # fmt: skip
 
 
 def test_what_was_written_longest_ago_makes_room() -> None:
