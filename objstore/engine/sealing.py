@@ -9,7 +9,7 @@ import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from dataclasses import dataclass, field
-from typing import TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from objstore.codec import sealing as codec
 from objstore.codec.sealing import CHUNK, INLINE, KEY, SALT, TAG, Unit, plain_size, sealed_range
@@ -87,21 +87,14 @@ async def unsealed(
     reader: BlobReader, blobs: tuple[BlobRef, ...], sealing: Sealing, offset: int, length: int
 ) -> AsyncIterator[Buffer]:
     """Plain bytes [offset, offset + length) of sealed blobs, none before it is verified. Corrupt."""
-    blobs, offset = skipped_to(blobs, offset, plain_size)
-    for blob in blobs:
-        if not length:
-            return
-        size = plain_size(blob.size)
-        here = min(length, size - offset)
-        if here <= 0:
-            offset -= size
-            continue
-        unit = Unit(sealing.data_key, blob.id, size)
-        first, start, count = sealed_range(size, offset, here)
-        skip, left = offset - first * CHUNK, here
-        stream = reader.read((blob,), start, count)
-        source = ExactReader(stream)
-        try:
+    if not (spans := _spans(blobs, offset, length)):
+        return
+    # one read of all, which goes ahead also from one part to the next
+    stream = reader.read(tuple([span.blob for span in spans]), spans[0].start, sum([span.size for span in spans]))
+    source = ExactReader(stream)
+    try:
+        for blob, first, _, count, skip, left in spans:
+            unit = Unit(sealing.data_key, blob.id, plain_size(blob.size))
             while count:
                 batch = await source.read(min(count, BATCH // CHUNK * (CHUNK + TAG)))
                 count -= len(batch)
@@ -111,10 +104,38 @@ async def unsealed(
                     left -= len(shown)
                     yield shown
                 first += BATCH // CHUNK
-        finally:
-            if isinstance(stream, AsyncGenerator):
-                await stream.aclose()
+    finally:
+        if isinstance(stream, AsyncGenerator):
+            await stream.aclose()
+
+
+class _Span(NamedTuple):
+    """What a range takes of one blob."""
+
+    blob: BlobRef
+    first: int  # chunk
+    start: int  # of the sealed bytes,
+    size: int  # ... and how many
+    skip: int  # plain bytes of these before the range,
+    length: int  # ... and in it
+
+
+def _spans(blobs: tuple[BlobRef, ...], offset: int, length: int) -> list[_Span]:
+    """The sealed bytes of one follow those of the other without a gap."""
+    spans = []
+    blobs, offset = skipped_to(blobs, offset, plain_size)
+    for blob in blobs:
+        if not length:
+            break
+        size = plain_size(blob.size)
+        if offset >= size:
+            offset -= size
+            continue
+        here = min(length, size - offset)
+        first, start, count = sealed_range(size, offset, here)
+        spans.append(_Span(blob, first, start, count, offset - first * CHUNK, here))
         offset, length = 0, length - here
+    return spans
 
 
 def unsealed_inline(data: bytes, size: int, sealing: Sealing) -> bytes:
