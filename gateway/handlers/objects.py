@@ -172,6 +172,7 @@ async def _purge(call: Call, entries: Sequence[DeleteEntry], began: float) -> di
         with suppress(S3Error, ObjstoreError):  # `_delete_one` says why
             await _check_delete(call, entry)
             allowed[entry.version_id or ""] = entry
+        await asyncio.sleep(0)  # a policy that asks for tags has all versions searched, without any waiting
     if not allowed:
         return {}
     try:

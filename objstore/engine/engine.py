@@ -76,7 +76,7 @@ class Operations:
         self.read = objects.read
         self.peek_data = objects.peek
         self.delete_object = objects.delete
-        self.purge_versions = Purges(keys, self._buckets, clock).purge
+        self.purge_versions = Purges(registers, keys, self._buckets, clock).purge
         self.listed = Listed(self._buckets, registers.still).get
         self.list_objects = lists.objects
         self.list_versions = lists.versions

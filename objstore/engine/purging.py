@@ -15,6 +15,7 @@ from objstore.engine.announcing import announcement
 from objstore.engine.buckets import Buckets
 from objstore.engine.keystate import NULL, check_unlocked, removed_all, settled_state, shown_id, written
 from objstore.engine.moving import ObjectKeys, object_key
+from objstore.engine.registers import Registers
 from objstore.engine.types import Deleted
 from objstore.model import limits, notification
 from objstore.model.bucketconfig import migration_of
@@ -26,7 +27,7 @@ from objstore.register.change import Outcome
 
 
 class _Fate(IntEnum):
-    """A byte of the result, which the register remembers for retries."""
+    """Two bits of the result, which the register remembers for retries."""
 
     STAYS = 0
     ABSENT = 1
@@ -35,7 +36,8 @@ class _Fate(IntEnum):
 
 
 class Purges:
-    def __init__(self, keys: ObjectKeys, buckets: Buckets, clock: Clock) -> None:
+    def __init__(self, registers: Registers, keys: ObjectKeys, buckets: Buckets, clock: Clock) -> None:
+        self._registers = registers
         self._keys = keys
         self._buckets = buckets
         self._clock = clock
@@ -51,7 +53,9 @@ class Purges:
         ids = [id for id in dict.fromkeys(version_ids) if id != NULL]  # an origin of a migration may have that one
         if not ids or tell.may_want(notification.REMOVED):
             return {}
-        now = self._clock.wall_ms()
+        register, now = object_key(bucket.id, key.encode()), self._clock.wall_ms()
+        if self._registers.is_absent(register):
+            return dict.fromkeys(ids, Deleted())
 
         def change(body: bytes) -> Outcome:
             state = settled_state(body)
@@ -59,15 +63,24 @@ class Purges:
             fates = [_fate(versions.get(id), now, bypass=bypass) for id in ids]
             gone = [versions[id] for id, fate in zip(ids, fates, strict=True) if fate >= _Fate.REMOVED]
             if not gone:
-                return Outcome(bytes(fates))
-            return written(state, removed_all(state, gone, now, migration_of(bucket.config)), result=bytes(fates))
+                return Outcome(_packed(fates))
+            return written(state, removed_all(state, gone, now, migration_of(bucket.config)), result=_packed(fates))
 
-        fates = await self._keys.change(object_key(bucket.id, key.encode()), change)
+        fates = _unpacked(await self._keys.change(register, change), len(ids))
         return {
             id: Deleted() if fate == _Fate.ABSENT else Deleted(id, was_marker=fate == _Fate.REMOVED_MARKER)
             for id, fate in zip(ids, fates, strict=True)
             if fate != _Fate.STAYS
         }
+
+
+def _packed(fates: Sequence[_Fate]) -> bytes:
+    return sum([fate << 2 * place for place, fate in enumerate(fates)]).to_bytes(-(-len(fates) // 4))
+
+
+def _unpacked(result: bytes, count: int) -> list[_Fate]:
+    bits = int.from_bytes(result)
+    return [_Fate(bits >> 2 * place & 3) for place in range(count)]
 
 
 def _fate(version: ObjectVersion | None, now_ms: int, *, bypass: bool) -> _Fate:

@@ -103,7 +103,9 @@ class Registers:
 
     def recall(self, key: RegisterKey) -> Value | None:
         """What it was lately, if that is known: good for a guess, and for nothing that is promised."""
-        return self._vouching and self._vouching.recall(key.pack(), self._peers.topology.tag_of(key))
+        if self._vouching is None:
+            return None
+        return self._vouching.recall(key.pack(), self._peers.topology.tag_of(key))
 
     def is_absent(self, key: RegisterKey) -> bool:
         """True: a read would find nothing, not even a tombstone (INV-34). False: it may."""
@@ -178,7 +180,7 @@ class Registers:
         """Apply `change` exactly once; returns its result. `op`: 16 bytes, the same for all retries.
 
         born: when the oldest id was made that the change names (ballot time); GivenUp if garbage collection has
-        given such ids up here. above: ballots will be above this time.
+        given such ids up here. above: it is remembered as of a later time than this, also by a floor.
 
         Raises what `change` raised (at a chosen value), InsufficientStorage when the replicas are full, or
         QuorumLost: then it may or may not have happened. (So it may after an InsufficientStorage that says so.)
@@ -312,6 +314,7 @@ class Registers:
                     self._note_written(machine, outcome, reserved)
                 return outcome
             if outcome is Retry.FULL:
+                self._write_in_two_rounds()
                 names = topology.map.names_of(machine.full)
                 raise InsufficientStorage(
                     f"No room for new metadata: {names} keep this key and are full. Delete objects or add nodes."
@@ -336,15 +339,19 @@ class Registers:
         try:
             outcome = await self._run(machine, deadline)
         except InsufficientStorage:  # whoever is asked for a promise says whether he has room; nobody was asked
-            assert self._reservations is not None
-            self._reservations.let_all_go()
-            self._written.clear()
+            self._write_in_two_rounds()
             return None, now.time
         if isinstance(outcome, Done):
             self._keep(machine, outcome)
             self._written.keep(target, promised.ballot, outcome.value)
             return outcome, now.time
         return None, now.time if machine.accept_sent else None
+
+    def _write_in_two_rounds(self) -> None:
+        """From now on, as replicas are full: a second try, after one in a single round, does not look for room."""
+        if self._reservations is not None:
+            self._reservations.let_all_go()
+            self._written.clear()
 
     def _note_written(self, machine: WriteRound, done: Done, reserved: Promised | None) -> None:
         """In two rounds. The next time one is enough, unless others write this register too: then it would be refused,

@@ -219,6 +219,19 @@ def test_who_wrote_a_register_last_is_refused_like_others_when_all_are_full() ->
     run(main, 5)
 
 
+def test_who_was_refused_for_one_register_asks_for_room_for_all() -> None:
+    async def main() -> None:
+        world = make_world("ABC", ["ABC"])
+        registers = world.registers(1, copying=True)
+        await append(registers, key_of(0), b"a")
+        world.acceptors.full = {A, B, C}
+        for key in (key_of(1), key_of(0)):
+            with pytest.raises(InsufficientStorage, match="No room"):
+                await append(registers, key, b"b")
+
+    run(main, 5)
+
+
 def test_rounds_leave_no_cycles() -> None:
     """Or the gateway stops for some milliseconds again and again to look for them."""
 

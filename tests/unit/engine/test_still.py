@@ -241,6 +241,7 @@ def test_nobody_is_asked_for_keys_and_folders_that_never_were(play: Callable[[Sc
         await asyncio.sleep(0.15)  # boards count once their nodes have answered
         assert await lister.read("dir/new") == (None, 0)
         assert await engine.delete_object("b", "dir/new") == Deleted()
+        assert await engine.purge_versions("b", "dir/new", ["0" * 32]) == {"0" * 32: Deleted()}
         with pytest.raises(NoSuchKey):
             await engine.delete_object("b", "dir/new", condition=WriteCondition(if_match="*"))
         assert not (await engine.list_objects("b", prefix="dir/")).keys and not lister.asked

@@ -67,7 +67,7 @@ def test_what_is_deleted_while_the_list_is_made_is_not_in_it() -> None:
         bench.judge()
         assert [one.key for one in await listing] == ["key1"]
 
-    run(main, 2)
+    asyncio.run(main())  # whose tasks take their turns in order
 
 
 def test_a_node_that_does_not_answer_is_named() -> None:
