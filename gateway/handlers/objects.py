@@ -163,7 +163,7 @@ async def _check_delete(call: Call, entry: DeleteEntry) -> None:
 
 
 async def _purge(call: Call, entries: Sequence[DeleteEntry], began: float) -> dict[DeleteEntry, _Result]:
-    """Of those entries of one key that need no change of their own. None where their order may matter."""
+    """Of those entries of one key that need no change of their own; empty where their order may matter."""
     key = entries[0].key
     if any(entry.version_id is None or entry != DeleteEntry(key, entry.version_id) for entry in entries):
         return {}

@@ -348,7 +348,7 @@ class Registers:
         return None, now.time if machine.accept_sent else None
 
     def _write_in_two_rounds(self) -> None:
-        """From now on, as replicas are full: a second try, after one in a single round, does not look for room."""
+        """Until one is earned anew. Replicas are full, and the try after a single round does not look for room."""
         if self._reservations is not None:
             self._reservations.let_all_go()
             self._written.clear()

@@ -18,9 +18,7 @@ from objstore.model.records import Value
 from objstore.register.proposer import Promised, Target
 
 BYTES_MAX: Final = 32 * MIB
-DATA_SHARE: Final = (
-    4  # one part in so many more is for data: what needs it, as tags or a new version, mostly comes soon
-)
+DATA_SHARE: Final = 4  # data get one part in so many on top: tags or a further version mostly come soon
 _OBJECTS_BYTES: Final = 500  # what Python needs for an entry besides the bytes in it
 
 
