@@ -2,7 +2,7 @@
 
 The cost of a page follows its length, not the size of bucket or cluster: every partition keeps its names in
 byte order and is read in pages as the merge consumes them. Common prefixes are jumped over, by the nodes already.
-Tombstones have to be read like keys (INV-4); pages grow with those that were met.
+Nodes also pass over tombstones; whole pages that are compared have these (INV-4), and grow with those that were met.
 """
 
 from __future__ import annotations
@@ -114,12 +114,12 @@ class BucketScan:
         return found
 
     async def _fill(self) -> None:
-        """Read the next page of each that is dry or soon will be; a short one when little more is expected."""
+        """Read the next page of each that is dry or soon will be; a short one when little more is expected, but of few
+        lengths: nodes keep pages by what was asked (INV-35)."""
         deadline = asyncio.get_running_loop().time() + limits.OPERATION_TIMEOUT_S
         missing = self._expect - self._given
-        more = sum([part.tombstones for part in self._parts]) // self._shards
-        limit = _page_size(missing if missing > 0 else self._expect, self._shards) + more
-        what = self._range._replace(limit=min(limit, limits.SCAN_RECORDS_MAX))
+        wanted = min(self._expect, 1 << missing.bit_length()) if missing > 0 else self._expect
+        what = self._range._replace(limit=_page_size(wanted, self._shards))
         parts = [part for part in self._parts if part.is_low(what.limit_of(part.partition))]
         starts = {part.partition: part.start for part in parts}
         pages = await agreed_pages(self._peers, what, starts, deadline, self._known, self._still)
@@ -152,7 +152,7 @@ class _PartitionScan:
         self.partition = partition
         self.start = start  # all below was read; of no meaning when it is finished
         self.finished = bool(what.end) and start >= what.end
-        self.tombstones = 0  # that were passed
+        self._tombstones = 0  # that were met
         self._rows: list[Pair] = []
 
     @property
@@ -165,7 +165,7 @@ class _PartitionScan:
     def add(self, names: Sequence[bytes], listings: Sequence[bytes], until: bytes) -> None:
         """What was read up to `until`, b"" = to the end; tombstones have no listing."""
         self._rows += compress(zip(names, listings, strict=True), listings)
-        self.tombstones += listings.count(b"")
+        self._tombstones += listings.count(b"")
         self.start = until
         self.finished = not until
 
@@ -183,7 +183,7 @@ class _PartitionScan:
 
     async def compare(self, limit: int, deadline: float) -> None:
         """The next page, from whole pages of a majority."""
-        sets, pages = await self._pages(limit, deadline)
+        sets, pages = await self._pages(min(limit + self._tombstones, limits.SCAN_RECORDS_MAX), deadline)
         merged = merge(sets, pages)
         self.add([name for name, _ in merged.names], await self._resolve(merged.names), merged.until)
 

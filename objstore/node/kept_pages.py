@@ -1,8 +1,8 @@
-"""Pages of lists with a delimiter, kept for as long as no change shows in them (INV-35). Pure.
+"""Pages of lists that were dear to read, kept for as long as no change shows in them (INV-35). Pure.
 
-Such a page costs a search for each common prefix, and most writes to its bucket leave it as it is: they are elsewhere,
-or behind a witness (INV-33). Gateways cannot tell that, as they know a partition by its digest. Writes pay nothing
-here: a page is held against the changes since its mark when it is asked for again.
+Such a page costs a search for each common prefix, or a row for each tombstone that it passes. Most writes to its bucket
+leave it as it is: they are elsewhere, or behind a witness (INV-33). Gateways cannot tell that, as they know a partition
+by its digest. Writes pay nothing here: a page is held against the changes since its mark when it is asked for again.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from objstore.model.limits import MIB
 from objstore.node.index import successor
 from objstore.node.register_pages import Question, is_witness
 from objstore.node.register_rows import CUT
+from objstore.register.scan import after
 from objstore.wire.messages import Page
 
 BYTES_MAX: Final = 4 * MIB
@@ -39,6 +40,9 @@ class KeptPages:
         self._kept: OrderedDict[Question, _Kept] = OrderedDict()  # used last, last
         self._bytes = 0
 
+    def __len__(self) -> int:
+        return len(self._kept)
+
     def find(self, questions: Sequence[Question | None], mark: int) -> list[Page | None]:
         """Those that are the same with what is queued and without. `mark`: the newest."""
         since = cache(self._since)  # most have the same mark
@@ -48,7 +52,7 @@ class KeptPages:
         """It was read from `mark` on; `queued`: the places that were not durable then, in byte order."""
         self._drop(question)
         is_cut = len(question.kind) + max(map(len, page.names), default=0) > CUT  # then it leaves nothing out
-        if is_cut or _shows(question, page, queued):
+        if (is_cut and question.rollup.delimiter) or _shows(question, page, queued):
             return
         texts = (question.start, question.end, question.rollup.delimiter, *page.names, *page.listings)
         weight = _PAGE_BYTES + _ROW_BYTES * len(page.names) + sum(map(len, texts))
@@ -77,6 +81,8 @@ class KeptPages:
 def _shows(question: Question, page: Page, changed: Sequence[bytes]) -> bool:
     """Whether a change of one of these places may make it another page."""
     start, end = question.span
+    if page.more:
+        end = question.kind + after(page)
     at, stop = bisect_left(changed, start), bisect_left(changed, end) if end else len(changed)
     while at < stop:
         name = changed[at][len(question.kind) :]

@@ -21,7 +21,7 @@ from objstore.node.kept_pages import KeptPages
 from objstore.node.overlaid import Overlaid
 from objstore.node.pace import Pace
 from objstore.node.register_changes import Whole
-from objstore.node.register_pages import NO_PAGE, Question, list_pages, scan_page, size_of
+from objstore.node.register_pages import NO_PAGE, UNREAD, Question, Read, list_pages, scan_page, size_of
 from objstore.node.registers import RegisterStore
 from objstore.ports import KV, Buffer, Scans
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, RegScan, RegStale, Reply
@@ -42,7 +42,7 @@ class _Begun(NamedTuple):
     unread: Sequence[PageAsk | None]
     wholes: _Wholes
     mark: int
-    queued: Sequence[bytes]  # places, in byte order, if there will be pages to keep
+    queued: Sequence[bytes]  # places, in byte order, if pages are to be read
 
 
 class RegisterLists:
@@ -57,7 +57,7 @@ class RegisterLists:
         """None: rows have to be read that are not durable yet, or not read quickly (`pages`)."""
         begun = self._begin(request)
         if not any(begun.unread):
-            return self._paged(begun, [NO_PAGE] * len(request.asks), begun.wholes)
+            return self._paged(begun, [UNREAD] * len(request.asks), begun.wholes)
         span = _span_of(request)
         if not self._paging.is_quick or self._is_crowded or self._is_moving(span):
             return None
@@ -112,27 +112,27 @@ class RegisterLists:
     def _begin(self, request: RegPages) -> _Begun:
         asks, mark = [ask if self._admits(ask) else None for ask in request.asks], self._store.changed.mark
         kept: Sequence[Page | None] = [None] * len(asks)
-        if request.delimiter:
+        if self._kept:
             kept = self._kept.find([Question.of(request, ask) if ask else None for ask in asks], mark)
         unread = [ask if ask and ask.read and page is None else None for ask, page in zip(asks, kept, strict=True)]
-        queued = sorted(self._store.queued) if request.delimiter and any(unread) else ()
+        queued = sorted(self._store.queued) if any(unread) else ()
         return _Begun(request, kept, unread, self._wholes(request), mark, queued)
 
-    def _paged(self, begun: _Begun, read: Sequence[Page], after: _Wholes) -> _Answer:
+    def _paged(self, begun: _Begun, read: Sequence[Read], after: _Wholes) -> _Answer:
         """The digest of a page that was kept is told unasked: where partitions differ it saves a round."""
         request, size = begun.request, 0
         pages: list[Page] = []
         for ask, kept, new, then, now in zip(request.asks, begun.kept, read, begun.wholes, after, strict=True):
-            if request.delimiter and new.digest:
-                self._kept.keep(Question.of(request, ask), new, begun.mark, begun.queued)
-            page, whole = kept or new, then.digest if then is not None and then == now else b""
+            if new.is_dear:
+                self._kept.keep(Question.of(request, ask), new.page, begun.mark, begun.queued)
+            page, whole = kept or new.page, then.digest if then is not None and then == now else b""
             if not ask.read:
                 pages.append(Page(page.digest, whole=whole if self._admits(ask) else b""))
             elif not page.digest or size > SCAN_BYTES_MAX:
                 pages.append(NO_PAGE)
             elif ask.tell:
                 pages.append(replace(page, whole=whole))
-                size += size_of(page) if request.delimiter else 0  # else `list_pages` has seen all
+                size += size_of(page) if any(begun.kept) else 0  # else `list_pages` has seen all
             else:
                 pages.append(Page(page.digest, whole=whole))
         return RegPaged(pages, 0 if any([ask.read for ask in request.asks]) else self._store.changed.mark), b""

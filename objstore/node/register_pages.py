@@ -7,7 +7,11 @@ only promised appear to those who ask for promises, and nowhere else: nobody acc
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import compress
 from typing import NamedTuple
+
+from xxhash import xxh3_64_intdigest
 
 from objstore.model import limits
 from objstore.model.errors import InvalidRequest
@@ -40,6 +44,8 @@ from objstore.wire.messages import (
 
 LATER_MAX = 512  # changes told unasked: they are read on the event loop. Who lacks some sees it by the digest
 NO_PAGE = Page(b"")
+MILESTONES = 512  # one tombstone in so many is a milestone (`_length`)
+PASSED_MAX = 4096  # tombstones of one page, where there is no milestone
 _GROWTH = 3  # rows read next, for each that was of use
 _AHEAD = 8  # read that many more rows than asked for, since some do not count
 
@@ -62,6 +68,14 @@ class Question(NamedTuple):
     def span(self) -> tuple[bytes, bytes | None]:
         """Of places."""
         return self.kind + self.start, self.kind + self.end if self.end else successor(self.kind)
+
+
+class Read(NamedTuple):
+    page: Page
+    is_dear: bool = False  # it took far more reading than it is long, and has its names so that it can be kept
+
+
+UNREAD = Read(NO_PAGE)
 
 
 def scan_page(kv: Scans, values: KV, request: RegScan) -> RegScanned:
@@ -137,32 +151,68 @@ def look_at(request: RegLook, totals: Totals, find: Callable[[bytes], Held], cha
     return RegLooked(counts, digests, bytes(ballots), states, tuple(later))
 
 
-def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> list[Page]:
+def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> list[Read]:
     """One page per ask; none for those that are None, and for those behind which the reply would be too long. What
-    is held as a whole is the caller's to say. With a delimiter all have their names, so that they can be kept."""
-    pages: list[Page] = []
+    is held as a whole is the caller's to say."""
+    reads: list[Read] = []
     size = 0
     for ask in asks:
-        if ask is None or size > limits.SCAN_BYTES_MAX:
-            pages.append(NO_PAGE)
-            continue
-        kind, _, _, limit, _ = question = Question.of(request, ask)
-        if request.delimiter:
-            found = _rolled_up(kv, *question.span, limit + 1, Rollup(request.delimiter, len(kind) + request.depth))
-        else:
-            found = (rows.written if ask.tell else rows.vouched)(kv, *question.span, limit=limit + 1)
-        more = len(found.places) > limit
-        for column in found:
-            del column[limit:]
-        digest = digest_of(found.places, found.ballots, more)
-        if not ask.tell and not request.delimiter:
-            pages.append(Page(digest))
-            continue
-        skipped = len(kind)
-        names = [place[skipped:] for place in found.places]
-        pages.append(Page(digest, names, found.listings, more))
-        size += size_of(pages[-1])
-    return pages
+        is_wanted = ask is not None and size <= limits.SCAN_BYTES_MAX
+        reads.append(_page(kv, Question.of(request, ask), ask.tell) if ask and is_wanted else UNREAD)
+        size += size_of(reads[-1].page)
+    return reads
+
+
+def _page(kv: Scans, question: Question, is_told: bool) -> Read:
+    """Tombstones are in its digest, and not among its names but for the last one: there the next page begins."""
+    kind, _, _, limit, (delimiter, depth) = question
+    if not is_told and not delimiter:
+        places, ballots, listings = rows.vouched(kv, *question.span, limit=limit + 1)
+        if all(listings):
+            return Read(Page(digest_of(places[:limit], ballots[:limit], len(places) > limit)))
+    (places, ballots, listings), more = _rows(kv, *question.span, limit, Rollup(delimiter, len(kind) + depth))
+    digest, count = digest_of(places, ballots, more), len(places)
+    if not all(listings):
+        shown = [*listings[:-1], listings[-1] or more]
+        places, listings = list(compress(places, shown)), list(compress(listings, shown))
+    skipped = len(kind)
+    page = Page(digest, [place[skipped:] for place in places], listings, more)
+    return Read(page, bool(delimiter) or count > 2 * len(places))
+
+
+def _rows(kv: Scans, start: bytes, end: bytes | None, limit: int, rollup: Rollup) -> tuple[rows.Written, bool]:
+    """Those of a page, and whether there are more."""
+    read = partial(_rolled_up, rollup=rollup) if rollup.delimiter else rows.written
+    page, count = rows.Written([], [], []), limit + 1
+    while end is None or start < end:
+        before = len(page.places)
+        for column, more in zip(page, read(kv, start, end, limit=count), strict=True):
+            column += more
+        length = _length(page, limit, before)
+        if length < len(page.places):
+            return rows.Written(*[column[:length] for column in page]), True
+        if len(page.places) < before + count:
+            break
+        start = _behind(page.places[-1], page.listings[-1], rollup)
+        count = min(page.listings.count(b""), MILESTONES // 4) + 1
+    return page, False
+
+
+def _length(page: rows.Written, limit: int, known: int) -> int:
+    """How many rows make the page that begins with these; their number at least, if they do not show that. `known`:
+    of so many that was said before.
+
+    It has `limit` that are no tombstones. Where that takes more rows, it ends at a *milestone*, a tombstone that is
+    chosen by its place alone: what is added to one page, or forgotten, then leaves the following ones as they are."""
+    places, _, listings = page
+    if all(listings):
+        return limit
+    alive = list(compress(range(1, len(places) + 1), listings))
+    most = min([*alive[limit - 1 : limit], limit + PASSED_MAX])
+    for at in range(max(limit, known - 1), min(most, len(places))):
+        if not listings[at] and xxh3_64_intdigest(places[at]) % MILESTONES == 0:
+            return at + 1
+    return most
 
 
 def size_of(page: Page) -> int:
@@ -173,7 +223,7 @@ def is_witness(listing: bytes) -> bool:
     return bool(listing) and not decode(listing, ListEntry).hidden
 
 
-def _rolled_up(kv: Scans, start: bytes, end: bytes | None, limit: int, rollup: Rollup) -> rows.Written:
+def _rolled_up(kv: Scans, start: bytes, end: bytes | None, *, limit: int, rollup: Rollup) -> rows.Written:
     """As `rows.written`, without what follows a witness (INV-33). It reads the more rows at a time, the more of the
     last ones were of use. Behind a place that is cut it leaves nothing out: each search reads its whole group."""
     page, count = rows.Written([], [], []), 1
@@ -187,14 +237,19 @@ def _rolled_up(kv: Scans, start: bytes, end: bytes | None, limit: int, rollup: R
             page.places.append(place)
             page.ballots.append(ballot)
             page.listings.append(listing)
-            common = rollup.prefix_of(place)
-            start = (common and is_witness(listing) and successor(common)) or place + b"\x00"
+            start = _behind(place, listing, rollup)
         if len(found.places) < count or (end is not None and start >= end):
             break
         if max(map(len, found.places)) > rows.CUT:
             rollup = FLAT
         count = limit if rollup is FLAT else _GROWTH * (len(page.places) - before)
     return page
+
+
+def _behind(place: bytes, listing: bytes, rollup: Rollup) -> bytes:
+    """The first place that a page must not leave out after this one."""
+    common = rollup.prefix_of(place) if listing else b""
+    return (common and is_witness(listing) and successor(common)) or place + b"\x00"
 
 
 def blank_ones(kv: KV, request: RegBlanks) -> RegBlank:

@@ -184,7 +184,7 @@ class Written(NamedTuple):
 
     places: list[bytes]
     ballots: list[bytes]  # accepted
-    listings: list[bytes]  # [] where nobody needs them
+    listings: list[bytes]  # b"": a tombstone
 
 
 def written(kv: Scans, start: bytes, end: bytes | None, *, limit: int) -> Written:
@@ -192,7 +192,7 @@ def written(kv: Scans, start: bytes, end: bytes | None, *, limit: int) -> Writte
     if len(start) <= CUT and (end is None or len(end) <= CUT):
         scan = kv.with_seals if isinstance(kv, SealedKV) else kv.scan
         found = scan(REG, start, end, limit=limit + _AHEAD)
-        page = _columns(found, limit, is_all=len(found) < limit + _AHEAD, with_listings=True)
+        page = _columns(found, limit, is_all=len(found) < limit + _AHEAD)
         if page is not None:
             return page
     page = Written([], [], [])
@@ -207,16 +207,16 @@ def written(kv: Scans, start: bytes, end: bytes | None, *, limit: int) -> Writte
 
 
 def vouched(kv: Scans, start: bytes, end: bytes | None, *, limit: int) -> Written:
-    """As `written`, without listings, for nothing but a digest that is compared with one of verified rows."""
+    """As `written`, for nothing but a digest that is compared with one of verified rows."""
     if isinstance(kv, SealedKV) and len(start) <= CUT and (end is None or len(end) <= CUT):
         found = kv.unverified(REG, start, end, limit=limit + _AHEAD)
-        page = _columns(found, limit, is_all=len(found) < limit + _AHEAD, with_listings=False)
+        page = _columns(found, limit, is_all=len(found) < limit + _AHEAD)
         if page is not None:
             return page
     return written(kv, start, end, limit=limit)
 
 
-def _columns(found: Rows, limit: int, *, is_all: bool, with_listings: bool) -> Written | None:
+def _columns(found: Rows, limit: int, *, is_all: bool) -> Written | None:
     """Of rows with or without their seals, in one pass. None: there are places that were cut, too few rows, or rows of
     a kind that `unpack` should look at."""
     page = Written([], [], [])
@@ -231,8 +231,7 @@ def _columns(found: Rows, limit: int, *, is_all: bool, with_listings: bool) -> W
         if ballot != NONE:
             places.append(place)
             ballots.append(ballot)
-            if with_listings:
-                listings.append(raw[start : start + length])
+            listings.append(raw[start : start + length])
     if len(places) < limit and not is_all:
         return None
     for column in page:

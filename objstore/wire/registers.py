@@ -168,7 +168,8 @@ class PageAsk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RegPages(Message, frozen=True):
-    """As RegScan without states, of many partitions at once: the first `limit` registers from each `start`.
+    """As RegScan without states, of many partitions at once: the first `limit` registers from each `start` that are
+    no tombstones; fewer where those are many.
 
     One replica of a partition tells its page and the others vouch for it: equal digests settle all of its names, of
     the page or of the whole partition.
@@ -187,8 +188,9 @@ class RegPages(Message, frozen=True):
 class Page(msgspec.Struct, frozen=True, array_like=True):
     """`digest`: of the names and ballots of the page, and of `more` (register/scan.py); b"": there is no page, as the
     tag is stale, the reply would become too long, or it was not to be read and is not at hand. Names and listings only
-    if they were asked for. `whole`: of all registers of the partition; b"": unknown, as the tag is stale or something
-    there is being written."""
+    if they were asked for; tombstones may be left out, but with `more` the last name is that of its last register.
+    `whole`: of all registers of the partition; b"": unknown, as the tag is stale or something there is being
+    written."""
 
     digest: Annotated[bytes, Meta(max_length=16)]
     names: list[bytes] = field(default_factory=list)

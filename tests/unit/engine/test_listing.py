@@ -56,7 +56,7 @@ def test_who_is_silent_is_not_waited_for_when_the_others_know_a_newer_layout(sil
 
 
 @pytest.mark.parametrize("do_agree", first_of(1, [True, False]))
-def test_pages_grow_with_the_tombstones_that_a_list_has_passed(do_agree: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_list_passes_many_tombstones_in_few_rounds(do_agree: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     rounds = 0
 
     async def counted(*arguments: Any) -> dict[int, Any]:

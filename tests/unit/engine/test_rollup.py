@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from objstore.engine import listing
 from objstore.engine.buckets import ENABLED
-from objstore.node import register_lists
-from objstore.node.register_pages import list_pages
+from objstore.node import register_lists, register_pages
+from objstore.node.register_pages import Read, list_pages
 from objstore.wire.messages import Page, RegPages
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -32,7 +33,7 @@ def test_lists_are_those_of_a_sorted_set_of_names(
     ]
     there = set(names)
 
-    def pages(kv: Any, request: RegPages, asks: Any) -> list[Page]:
+    def pages(kv: Any, request: RegPages, asks: Any) -> list[Read]:
         return list_pages(kv, replace(request, delimiter=b"") if chance.random() < ignored else request, asks)
 
     async def main() -> None:
@@ -54,15 +55,17 @@ def test_lists_are_those_of_a_sorted_set_of_names(
             assert (lead + "b/" in versions.prefixes) == bool(versioning)
 
     monkeypatch.setattr(register_lists, "list_pages", pages)
+    monkeypatch.setattr(register_pages, "MILESTONES", 3)
+    monkeypatch.setattr(listing, "_page_size", lambda *_: 2)
     run(main, 1)
 
 
 def test_each_partition_tells_one_name_of_each_common_prefix_in_one_page(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[Page] = []
 
-    def pages(*arguments: Any) -> list[Page]:
+    def pages(*arguments: Any) -> list[Read]:
         found = list_pages(*arguments)
-        told.extend(page for page in found if page.names)
+        told.extend(page for page, _ in found if page.names)
         return found
 
     async def main() -> None:

@@ -14,7 +14,7 @@ from objstore.node import kept_pages, register_pages, registers
 from objstore.node.kept_pages import KeptPages
 from objstore.node.register_pages import Question
 from objstore.node.service import NodeService
-from objstore.register.scan import Rollup
+from objstore.register.scan import Rollup, after
 from objstore.wire.messages import Page, PageAsk, RegDrop, RegPaged, RegPages
 from tests.unit.node.rig import BUCKET, Rig, ask, with_node
 from tests.unit.node.test_registers import P, accept, accepting
@@ -29,6 +29,8 @@ REQUESTS = (
     replace(ROOT, asks=[PageAsk(P, 9, b"a/2", True)]),
     replace(ROOT, asks=[PageAsk(P, 9, b"a/", True)], end=b"a0", depth=2),
     replace(ROOT, asks=[PageAsk(P, 9, b"a/", False)], end=b"a0"),
+    replace(ROOT, delimiter=b"", limit=1),
+    replace(ROOT, delimiter=b"", asks=[PageAsk(P, 9, b"a/b/", False)]),
 )
 
 
@@ -41,19 +43,20 @@ async def page(node: NodeService, request: RegPages = ROOT) -> Page:
 @pytest.fixture
 def reads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     seen: list[object] = []
-    read = register_pages._rolled_up
+    read = register_pages._rows
 
     def counted(*arguments: Any) -> object:
         seen.append(arguments)
         return read(*arguments)
 
-    monkeypatch.setattr(register_pages, "_rolled_up", counted)
+    monkeypatch.setattr(register_pages, "_rows", counted)
     return seen
 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_whatever_is_written_while_it_is_read_and_afterwards(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    random = Random(seed)
+    random, listings = Random(seed), (*LISTINGS, *[b""] * (seed % 2 * 12))
+    monkeypatch.setattr(register_pages, "MILESTONES", 4)
 
     async def check(rig: Rig, node: NodeService) -> None:
         async def soon(request: Any) -> None:
@@ -61,7 +64,7 @@ def test_whatever_is_written_while_it_is_read_and_afterwards(seed: int, monkeypa
             await ask(node, request)
 
         for time in range(1, 120, 2):
-            writes = [accepting(random.choice(NAMES), time + i, listing=random.choice(LISTINGS)) for i in range(2)]
+            writes = [accepting(random.choice(NAMES), time + i, listing=random.choice(listings)) for i in range(2)]
             await asyncio.gather(*map(soon, [writes[0], *REQUESTS, writes[1]]))
             told = [await page(node, request) for request in REQUESTS]
             with monkeypatch.context() as patch:
@@ -85,6 +88,33 @@ def test_writes_behind_a_witness_or_elsewhere_cost_no_reading(reads: list[object
         await ask(node, RegDrop([P], 9))
         assert not (await page(node)).names
         assert await page(node, replace(ROOT, asks=[PageAsk(P, 8, b"", True)])) == Page(b"")
+
+    with_node(check)
+
+
+async def walk(node: NodeService, request: RegPages) -> list[Page]:
+    pages = [await page(node, request)]
+    while start := after(pages[-1]):
+        pages.append(await page(node, replace(request, asks=[replace(request.asks[0], start=start)])))
+    return pages
+
+
+@pytest.mark.parametrize("delimiter", [b"", b"/"])
+def test_a_change_among_tombstones_costs_the_reading_of_its_page_alone(
+    delimiter: bytes, reads: list[object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(register_pages, "MILESTONES", 16)
+    request = replace(ROOT, delimiter=delimiter, limit=2)
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        await asyncio.gather(*[accept(node, b"q/%03d" % number, 1, listing=b"") for number in range(300)])
+        first = await walk(node, request)
+        assert 5 < len(first) == len(reads) < 50 and max(len(one.names) for one in first) == 1
+        for time, name in enumerate((b"a", b"q/200", b"q/150x"), 2):
+            reads.clear()
+            await accept(node, name, time, listing=SHOWN)
+            found = await walk(node, request)
+            assert len(reads) == 1 and any(name in one.names for one in found)
 
     with_node(check)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from itertools import compress
 from typing import Any
 
 import pytest
@@ -14,10 +15,11 @@ from objstore.model import limits
 from objstore.model.clock import ZERO
 from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, RegisterKey, Space, encode
-from objstore.node import register_rows, registers
+from objstore.node import register_pages, register_rows, registers
 from objstore.node.pace import Pace
 from objstore.node.service import NodeService
 from objstore.ports import Later
+from objstore.register.scan import after
 from objstore.wire.messages import (
     Page,
     PageAsk,
@@ -79,16 +81,16 @@ def test_pages_of_many_partitions_are_told_or_vouched_for() -> None:
             PageAsk(P, 0, b"d", True),
         )
         whole = first.whole
-        assert (first.names, first.listings, first.more) == ([b"a", b"b", b"c"], [b"l", b"", b"other"], False)
+        assert (first.names, first.listings, first.more) == ([b"a", b"c"], [b"l", b"other"], False)
         assert (other.names, other.listings, other.more) == ([b"z"], [b"l"], False)
         assert stale == Page(b"")
         assert again == Page(first.digest, whole=whole)
         assert (empty.names, empty.more) == ([], False) and empty.digest
-        (short,) = await pages(node, 2, PageAsk(P, 0, b"", True))
-        assert (short.names, short.more) == ([b"a", b"b"], True)
-        assert await pages(node, 9, PageAsk(P, 0, b"", True, limit=2)) == [short]
+        (short,) = await pages(node, 1, PageAsk(P, 0, b"", True))
+        assert (short.names, short.more) == ([b"a"], True)
+        assert await pages(node, 9, PageAsk(P, 0, b"", True, limit=1)) == [short]
         (bounded,) = await pages(node, 2, PageAsk(P, 0, b"", True), end=b"c")
-        assert (bounded.names, bounded.more) == ([b"a", b"b"], False)
+        assert (bounded.names, bounded.more) == ([b"a"], False)
         assert len({page.digest for page in (first, other, empty, short, bounded)}) == 5
 
     with_node(check)
@@ -286,6 +288,40 @@ def test_digests_tell_apart_what_a_scan_tells_apart_and_nothing_else(tell: bool)
                         content = (where, tuple(scanned.names), scanned.ballots, scanned.more)
                         assert seen.setdefault(page.digest, content) == content, (partition, start, end, limit)
         assert len(seen) == len(set(seen.values())) > 20
+
+    with_node(check)
+
+
+@pytest.mark.parametrize("limit", [1, 3, 100])
+@pytest.mark.parametrize("milestones", [3, 10**9])
+def test_pages_pass_over_tombstones_and_their_digests_do_not(
+    limit: int, milestones: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(register_pages, "MILESTONES", milestones)
+    monkeypatch.setattr(register_pages, "PASSED_MAX", 7)
+    names = [b"%02d" % number for number in range(60)]
+    alive = names[:4] + names[20:40:3]
+
+    async def walk(node: NodeService) -> list[Page]:
+        start, found = b"", []
+        while True:
+            told, vouched = await pages(node, limit, PageAsk(P, 0, start, True), PageAsk(P, 0, start, False))
+            assert vouched.digest == told.digest and all(told.listings[:-1]) and len(told.names) <= limit
+            found.append(told)
+            if not (until := after(told)):
+                return found
+            assert 0 < len([name for name in names if start <= name < until]) <= limit + 7
+            start = until
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        await asyncio.gather(*[accept(node, name, 1, listing=b"l" if name in alive else b"") for name in names])
+        before = await walk(node)
+        assert [name for page in before for name in compress(page.names, page.listings)] == alive
+        for name in (names[10], names[-1]):
+            await accept(node, name, 2, listing=b"")  # written and deleted again, which other replicas may have missed
+            now = await walk(node)
+            assert sum(one.digest != other.digest for one, other in zip(before, now, strict=True)) == 1
+            before = now
 
     with_node(check)
 
