@@ -206,8 +206,9 @@ class ReadyAnswers:
         is_same = self._engine.peek_bucket(bucket.name) is bucket  # it was read anew, and its policy with it
         if type(missing) is not NoSuchKey or not is_same or not may_always_know(asked.caller, bucket):
             return None
+        head = _NOT_FOUND + ("Content-Length: 0\r\n" if asked.method == "HEAD" else "")
         return Answer(
-            asked.auth, asked.caller, _NOT_FOUND, b"", asked.operation.value, asked.headers.get("x-forwarded-for", ""),
+            asked.auth, asked.caller, head, b"", asked.operation.value, asked.headers.get("x-forwarded-for", ""),
             asked.method, shown_path(asked.target.path), 404, 0, from_model(missing),
         )  # fmt: skip
 

@@ -44,7 +44,6 @@ class Whole(web.StreamResponse):
     ) -> None:
         super().__init__(status=status, headers=headers)
         self.length = len(body) if length is None else length
-        self._told = length is not None
         self.body = body
         self._stays: bool | None = None  # the connection; None: as the request wants it
 
@@ -75,7 +74,7 @@ class Whole(web.StreamResponse):
             self.body = b""
         elif self.length:
             headers.setdefault("Content-Type", "application/octet-stream")
-        if status not in _WITHOUT_BODY and (self._told or not is_head):
+        if status not in _WITHOUT_BODY:  # HEAD too: without it aiohttp, and so s3fs, closes the connection
             headers["Content-Length"] = str(self.length)
         if self._stays is None:
             self._stays = keep_alive

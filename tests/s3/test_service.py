@@ -330,7 +330,9 @@ def test_an_answer_without_a_body_has_the_length_that_http_wants() -> None:
             ("PUT", "/bucket/l", {}, 200, "0"),
             ("HEAD", "/bucket/k", {}, 200, "5"),
             ("HEAD", "/bucket/k", {"range": "bytes=1-2"}, 206, "2"),
-            ("HEAD", "/bucket/missing", {}, 404, None),
+            ("HEAD", "/bucket/missing", {}, 404, "0"),
+            ("HEAD", "/nobody/k", {}, 404, "0"),
+            ("HEAD", "/bucket", {}, 200, "0"),
             ("GET", "/bucket/k", {"if_none_match": etag}, 304, None),
             ("DELETE", "/bucket/k", {}, 204, None),
         ]
