@@ -171,6 +171,14 @@ async def read_document(call: Call, *, has_checksum: bool = True) -> bytes:
     return bytes(body)
 
 
+async def pass_over(call: Call) -> None:
+    """Of a body that is on its way, and of which nothing was wanted. Many clients look for an answer only when they
+    have sent all; if the connection is closed before that, they never learn what it was."""
+    if not isinstance(call.source, PlainBody) and not call.trace.awaits_continue and not call.trace.bytes_in:
+        async for _ in received(call):
+            pass
+
+
 def received(call: Call) -> AsyncGenerator[bytes, None]:
     return incoming(call.request, call.trace, call.settings)
 

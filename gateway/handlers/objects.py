@@ -11,7 +11,7 @@ from aiohttp import web
 
 from gateway.handlers.acls import acl_for_write
 from gateway.handlers.append import append_object
-from gateway.handlers.bodies import read_document, upload
+from gateway.handlers.bodies import pass_over, read_document, upload
 from gateway.handlers.call import Call
 from gateway.handlers.downloads import stream
 from gateway.handlers.encryption import sealing_for_write, sealing_of, shown
@@ -36,7 +36,7 @@ from gateway.s3.router import check_version_id
 from objstore.engine.admission import Ticket
 from objstore.engine.tasks import apart
 from objstore.engine.types import Deleted
-from objstore.model.errors import ObjstoreError
+from objstore.model.errors import NoSuchKey, ObjstoreError, PreconditionFailed
 
 _Result: TypeAlias = answers.Deleted | answers.DeleteFailure
 
@@ -53,20 +53,24 @@ async def put_object(call: Call) -> web.StreamResponse:
     condition = write_condition(call.headers)
     payload = Payload(call.headers, call.auth, default_algorithm=call.settings.default_checksum)
     sealing = await sealing_for_write(call)
-    info = await call.engine.put_object(
-        call.bucket,
-        call.key,
-        upload(call, payload),
-        payload.length,
-        headers,
-        condition=condition,
-        content_md5=payload.content_md5,
-        finish=payload.finish,
-        tags=tags.from_header(call.headers),
-        lock=await lock_for_write(call),
-        sealing=sealing,
-        came_at=call.trace.started,
-    )
+    try:
+        info = await call.engine.put_object(
+            call.bucket,
+            call.key,
+            upload(call, payload),
+            payload.length,
+            headers,
+            condition=condition,
+            content_md5=payload.content_md5,
+            finish=payload.finish,
+            tags=tags.from_header(call.headers),
+            lock=await lock_for_write(call),
+            sealing=sealing,
+            came_at=call.trace.started,
+        )
+    except (PreconditionFailed, NoSuchKey):
+        await pass_over(call)
+        raise
     answer = {**written_headers(info.etag, info.headers), **version_headers(info), **shown(call, sealing)}
     answer |= await expiration_headers(call, info)
     return empty(headers=answer)

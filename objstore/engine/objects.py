@@ -170,6 +170,8 @@ class Objects:
             )
             if not inline:  # fragments name their bucket: not one that is gone
                 bucket = await self._buckets.told(bucket_name, asked)
+                if condition != ALWAYS:  # the change decides; but what is refused already need not be stored first
+                    check(condition, current((await self._keys.look(_key(bucket.id, key)))[1]))
             stored = await self.store(
                 bucket, bucket_name, key, body, size, headers, content_md5, inline=inline, sealing=sealing
             )

@@ -16,7 +16,7 @@ from objstore.model.sealed import Sealed
 
 @dataclass(frozen=True, slots=True)
 class WriteCondition:
-    """Decided inside the register's change function, never before it.
+    """Found to hold inside the register's change function, never before it. A read may find that it does not.
 
     if_match: "*" (must exist) or one or more ETags without quotes, separated by ",".
     if_none_match: "*" (must not exist) or ETags that must not be the current one.

@@ -116,6 +116,23 @@ def test_the_rest_of_a_refused_body_is_no_request(gateway: LocalGateway, fills: 
         assert wire.request("HEAD", "/smuggled").status == 404
 
 
+@pytest.mark.parametrize("size", [INTAKE_BYTES_MIN // 2, len(BODY) + 2 * INTAKE_BYTES_MIN])
+@pytest.mark.parametrize(("key", "condition", "status"), [("had", "if-none-match", 412), ("never", "if-match", 404)])
+def test_a_condition_that_fails_is_told_before_the_body_to_who_waits_and_else_behind_it(
+    gateway: LocalGateway, fills: list[int], size: int, key: str, condition: str, status: int
+) -> None:
+    headers = {"content-length": str(size), condition: "*"}
+    with connect(gateway) as wire:
+        assert wire.request("PUT", "/bucket/had", b"old").status == 200
+        wire.send(wire.head("PUT", f"/bucket/{key}", headers, UNSIGNED)[0])
+        wire.send(bytes(size))
+        assert wire.answer().status == status
+        assert wire.request("GET", "/bucket/had").body == b"old"  # by the same connection
+        wire.send(wire.head("PUT", f"/bucket/{key}", {**headers, "expect": "100-continue"}, UNSIGNED)[0])
+        answer = wire.answer()
+        assert (answer.status, answer.headers["connection"], fills) == (status, "close", [])
+
+
 def test_chunks_are_decoded_as_they_are_otherwise(gateway: LocalGateway, fills: list[int]) -> None:
     with connect(gateway) as wire:
         pieces = [BODY[at : at + 65536] for at in range(0, len(BODY), 65536)] + [b""]

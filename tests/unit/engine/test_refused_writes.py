@@ -12,7 +12,7 @@ import pytest
 
 from objstore.engine.types import WriteCondition
 from objstore.model import limits
-from objstore.model.errors import PreconditionFailed
+from objstore.model.errors import NoSuchKey, PreconditionFailed
 from objstore.ports import Buffer
 from tests.s3.memory_engine import MemoryEngine
 
@@ -55,5 +55,29 @@ def test_bytes_that_had_to_leave_the_register_are_discarded_when_another_writer_
             await put(engine, os.urandom(SIZE), condition=WriteCondition(if_match=first.etag))
         assert raced == [len(before) + 1]  # they were there
         assert engine.stored == before
+
+    asyncio.run(run())
+
+
+def test_a_long_body_is_not_taken_if_its_condition_fails_already_and_is_refused_if_that_fails_later() -> None:
+    async def run() -> None:
+        engine, taken = MemoryEngine(), []
+
+        async def overtaken() -> AsyncIterator[Buffer]:
+            taken.append(True)
+            await put(engine, b"first")
+            yield bytes(2 * SIZE)
+
+        async def attempt(condition: WriteCondition) -> None:
+            await engine.put_object("photos", "k", overtaken(), 2 * SIZE, {}, condition=condition)
+
+        await engine.create_bucket("photos")
+        with pytest.raises(NoSuchKey):
+            await attempt(WriteCondition(if_match="*"))
+        for _ in range(2):
+            with pytest.raises(PreconditionFailed):
+                await attempt(WriteCondition(if_none_match="*"))
+        assert taken == [True] and not engine.stored
+        await attempt(WriteCondition(if_match="*"))
 
     asyncio.run(run())
