@@ -226,7 +226,7 @@ class Registers:
             expect=expect,
             rollup=Rollup(rollup.delimiter[: limits.SCAN_BOUND_BYTES_MAX], rollup.depth),
             known=self._known,
-            still=self.still if space == Space.OBJECT else None,
+            still=self.still if space in (Space.OBJECT, Space.BUCKET) else None,
             among=self._holding(bucket, space, start, end),
         )
 

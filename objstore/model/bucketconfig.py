@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
+from functools import lru_cache
+from typing import TypeVar, cast
 
 import msgspec
 
@@ -40,8 +41,14 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 def get(config: Mapping[str, bytes], kind: type[T]) -> T | None:
+    """Others get the same object: nothing in it is to be changed."""
     raw = config.get(_NAMES[kind])
-    return msgspec.msgpack.decode(raw, type=kind) if raw is not None else None
+    return cast(T, _decoded(raw, _NAMES[kind])) if raw is not None else None
+
+
+@lru_cache(256)  # requests ask for each object, and there may be a thousand rules
+def _decoded(raw: bytes, name: str) -> msgspec.Struct:
+    return msgspec.msgpack.decode(raw, type=CONFIG[name])
 
 
 def encoded(*records: msgspec.Struct) -> dict[str, bytes]:
