@@ -18,7 +18,7 @@ from gateway.s3.metadata import checksum_headers, stored_headers
 from gateway.s3.payload import Payload
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo
-from objstore.model.errors import NoSuchKey
+from objstore.model.errors import InvalidWriteOffset, NoSuchKey
 
 
 async def append_object(call: Call) -> web.StreamResponse:
@@ -69,7 +69,7 @@ async def _base(call: Call, offset: int) -> ObjectInfo | None:
     except NoSuchKey:
         base = None
     if offset != (base.size if base is not None else 0):
-        raise S3Error("InvalidWriteOffset")
+        raise InvalidWriteOffset("the write offset is not the size of the object")
     return base
 
 

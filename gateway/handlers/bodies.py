@@ -20,10 +20,12 @@ from gateway.s3.payload import Payload, read_small_body
 from gateway.settings import GatewaySettings
 from objstore.engine.exact import Filling
 from objstore.model.buffers import fresh_buffer
+from objstore.model.limits import PUT_SIZE_MAX
 from objstore.ports import Buffer
 
 INTAKE_BYTES_MIN = 128 << 10  # less is not worth taking the socket from its parser
 BUFFER_BYTES = 512 << 10  # of a body that is being read, in memory before its handler has it
+PASSED_BYTES_MAX = 2 * PUT_SIZE_MAX  # of the longest body with its frames
 _THREAD_BYTES_MIN = 128 << 10  # of which a SHA is worth a thread
 _TURN_BYTES = 1 << 20  # are hashed before others get a turn
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -175,8 +177,10 @@ async def pass_over(call: Call) -> None:
     """Of a body that is on its way, and of which nothing was wanted. Many clients look for an answer only when they
     have sent all; if the connection is closed before that, they never learn what it was."""
     if not isinstance(call.source, PlainBody) and not call.trace.awaits_continue and not call.trace.bytes_in:
-        async for _ in received(call):
-            pass
+        async with aclosing(received(call)) as buffers:
+            async for _ in buffers:
+                if call.trace.bytes_in > PASSED_BYTES_MAX:
+                    return
 
 
 def received(call: Call) -> AsyncGenerator[bytes, None]:

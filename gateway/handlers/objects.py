@@ -36,7 +36,7 @@ from gateway.s3.router import check_version_id
 from objstore.engine.admission import Ticket
 from objstore.engine.tasks import apart
 from objstore.engine.types import Deleted
-from objstore.model.errors import NoSuchKey, ObjstoreError, PreconditionFailed
+from objstore.model.errors import InvalidWriteOffset, NoSuchKey, ObjstoreError, PreconditionFailed
 
 _Result: TypeAlias = answers.Deleted | answers.DeleteFailure
 
@@ -47,30 +47,32 @@ def written_headers(etag: str, stored: Mapping[str, str]) -> dict[str, str]:
 
 
 async def put_object(call: Call) -> web.StreamResponse:
-    if OFFSET_HEADER in call.headers:
-        return await append_object(call)
+    try:
+        return await (append_object if OFFSET_HEADER in call.headers else _put)(call)
+    except (PreconditionFailed, NoSuchKey, InvalidWriteOffset):  # no mistakes: clients go on by what they are told
+        await pass_over(call)
+        raise
+
+
+async def _put(call: Call) -> web.StreamResponse:
     headers = stored_headers(call.headers) | await acl_for_write(call)
     condition = write_condition(call.headers)
     payload = Payload(call.headers, call.auth, default_algorithm=call.settings.default_checksum)
     sealing = await sealing_for_write(call)
-    try:
-        info = await call.engine.put_object(
-            call.bucket,
-            call.key,
-            upload(call, payload),
-            payload.length,
-            headers,
-            condition=condition,
-            content_md5=payload.content_md5,
-            finish=payload.finish,
-            tags=tags.from_header(call.headers),
-            lock=await lock_for_write(call),
-            sealing=sealing,
-            came_at=call.trace.started,
-        )
-    except (PreconditionFailed, NoSuchKey):
-        await pass_over(call)
-        raise
+    info = await call.engine.put_object(
+        call.bucket,
+        call.key,
+        upload(call, payload),
+        payload.length,
+        headers,
+        condition=condition,
+        content_md5=payload.content_md5,
+        finish=payload.finish,
+        tags=tags.from_header(call.headers),
+        lock=await lock_for_write(call),
+        sealing=sealing,
+        came_at=call.trace.started,
+    )
     answer = {**written_headers(info.etag, info.headers), **version_headers(info), **shown(call, sealing)}
     answer |= await expiration_headers(call, info)
     return empty(headers=answer)

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
+from gateway.handlers import bodies
 from gateway.handlers.bodies import INTAKE_BYTES_MIN
 from gateway.intake import Intake
 from gateway.s3.payload import Payload
@@ -117,11 +118,18 @@ def test_the_rest_of_a_refused_body_is_no_request(gateway: LocalGateway, fills: 
 
 
 @pytest.mark.parametrize("size", [INTAKE_BYTES_MIN // 2, len(BODY) + 2 * INTAKE_BYTES_MIN])
-@pytest.mark.parametrize(("key", "condition", "status"), [("had", "if-none-match", 412), ("never", "if-match", 404)])
+@pytest.mark.parametrize(
+    ("key", "condition", "status"),
+    [
+        ("had", {"if-none-match": "*"}, 412),
+        ("never", {"if-match": "*"}, 404),
+        ("had", {"x-amz-write-offset-bytes": "1"}, 400),
+    ],
+)
 def test_a_condition_that_fails_is_told_before_the_body_to_who_waits_and_else_behind_it(
-    gateway: LocalGateway, fills: list[int], size: int, key: str, condition: str, status: int
+    gateway: LocalGateway, fills: list[int], size: int, key: str, condition: dict[str, str], status: int
 ) -> None:
-    headers = {"content-length": str(size), condition: "*"}
+    headers = {"content-length": str(size), **condition}
     with connect(gateway) as wire:
         assert wire.request("PUT", "/bucket/had", b"old").status == 200
         wire.send(wire.head("PUT", f"/bucket/{key}", headers, UNSIGNED)[0])
@@ -131,6 +139,15 @@ def test_a_condition_that_fails_is_told_before_the_body_to_who_waits_and_else_be
         wire.send(wire.head("PUT", f"/bucket/{key}", {**headers, "expect": "100-continue"}, UNSIGNED)[0])
         answer = wire.answer()
         assert (answer.status, answer.headers["connection"], fills) == (status, "close", [])
+
+
+def test_a_refused_body_is_not_read_for_ever(gateway: LocalGateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bodies, "PASSED_BYTES_MAX", len(BODY) // 2)
+    with connect(gateway) as wire:
+        headers = {"content-length": str(10 * len(BODY)), "if-match": "*"}
+        wire.send(wire.head("PUT", "/bucket/never", headers, UNSIGNED)[0] + BODY)
+        answer = wire.answer()
+        assert (answer.status, answer.headers["connection"]) == (404, "close")
 
 
 def test_chunks_are_decoded_as_they_are_otherwise(gateway: LocalGateway, fills: list[int]) -> None:
