@@ -2,7 +2,7 @@
 
 The cost of a page follows its length, not the size of bucket or cluster: every partition keeps its names in
 byte order and is read in pages as the merge consumes them. Common prefixes are jumped over, by the nodes already.
-Nodes also pass over tombstones; whole pages that are compared have these (INV-4), and grow with those that were met.
+Nodes also pass over most tombstones; pages grow with those that they name. Those that are compared name all (INV-4).
 """
 
 from __future__ import annotations
@@ -69,6 +69,7 @@ class BucketScan:
         self._still = still
         self._has_begun = False
         self._given = 0  # pairs, so far
+        self._tombstones = 0  # that took the room of keys in pages
         self._parts = [_PartitionScan(read, peers, self._range, partition, start) for partition in among]
         self._ready: list[Pair] = []
         self._at = 0  # of the next one in `_ready`
@@ -119,7 +120,8 @@ class BucketScan:
         deadline = asyncio.get_running_loop().time() + limits.OPERATION_TIMEOUT_S
         missing = self._expect - self._given
         wanted = min(self._expect, 1 << missing.bit_length()) if missing > 0 else self._expect
-        what = self._range._replace(limit=_page_size(wanted, self._shards))
+        limit = _page_size(wanted, self._shards) + self._tombstones // self._shards
+        what = self._range._replace(limit=min(limit, limits.SCAN_RECORDS_MAX))
         parts = [part for part in self._parts if part.is_low(what.limit_of(part.partition))]
         starts = {part.partition: part.start for part in parts}
         pages = await agreed_pages(self._peers, what, starts, deadline, self._known, self._still)
@@ -132,6 +134,8 @@ class BucketScan:
                 others.append(part)
             else:
                 part.add(page.names, page.listings, after(page))
+                if page.more and len(page.names) == what.limit_of(part.partition):
+                    self._tombstones += page.listings[:-1].count(b"")
         if others:
             await asyncio.gather(*(part.compare(what.limit_of(part.partition), deadline) for part in others))
 
@@ -152,7 +156,7 @@ class _PartitionScan:
         self.partition = partition
         self.start = start  # all below was read; of no meaning when it is finished
         self.finished = bool(what.end) and start >= what.end
-        self._tombstones = 0  # that were met
+        self._is_among_tombstones = False  # the last page ended with one
         self._rows: list[Pair] = []
 
     @property
@@ -165,7 +169,7 @@ class _PartitionScan:
     def add(self, names: Sequence[bytes], listings: Sequence[bytes], until: bytes) -> None:
         """What was read up to `until`, b"" = to the end; tombstones have no listing."""
         self._rows += compress(zip(names, listings, strict=True), listings)
-        self._tombstones += listings.count(b"")
+        self._is_among_tombstones = not all(listings[-1:])
         self.start = until
         self.finished = not until
 
@@ -183,7 +187,7 @@ class _PartitionScan:
 
     async def compare(self, limit: int, deadline: float) -> None:
         """The next page, from whole pages of a majority."""
-        sets, pages = await self._pages(min(limit + self._tombstones, limits.SCAN_RECORDS_MAX), deadline)
+        sets, pages = await self._pages(limits.SCAN_RECORDS_MAX if self._is_among_tombstones else limit, deadline)
         merged = merge(sets, pages)
         self.add([name for name, _ in merged.names], await self._resolve(merged.names), merged.until)
 

@@ -52,7 +52,7 @@ class KeptPages:
         """It was read from `mark` on; `queued`: the places that were not durable then, in byte order."""
         self._drop(question)
         is_cut = len(question.kind) + max(map(len, page.names), default=0) > CUT  # then it leaves nothing out
-        if (is_cut and question.rollup.delimiter) or _shows(question, page, queued):
+        if is_cut or _shows(question, page, queued):
             return
         texts = (question.start, question.end, question.rollup.delimiter, *page.names, *page.listings)
         weight = _PAGE_BYTES + _ROW_BYTES * len(page.names) + sum(map(len, texts))

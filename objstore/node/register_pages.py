@@ -164,15 +164,16 @@ def list_pages(kv: Scans, request: RegPages, asks: Sequence[PageAsk | None]) -> 
 
 
 def _page(kv: Scans, question: Question, is_told: bool) -> Read:
-    """Tombstones are in its digest, and not among its names but for the last one: there the next page begins."""
+    """Tombstones are in its digest. Where they make it longer than `limit` they are not among its names, but for the
+    last one: there the next page begins."""
     kind, _, _, limit, (delimiter, depth) = question
     if not is_told and not delimiter:
-        places, ballots, listings = rows.vouched(kv, *question.span, limit=limit + 1)
-        if all(listings):
-            return Read(Page(digest_of(places[:limit], ballots[:limit], len(places) > limit)))
+        found = rows.vouched(kv, *question.span, limit=limit + 1)
+        if len(found.places) <= limit or _length(found, limit, 0) == limit:
+            return Read(Page(digest_of(found.places[:limit], found.ballots[:limit], len(found.places) > limit)))
     (places, ballots, listings), more = _rows(kv, *question.span, limit, Rollup(delimiter, len(kind) + depth))
     digest, count = digest_of(places, ballots, more), len(places)
-    if not all(listings):
+    if count > limit:
         shown = [*listings[:-1], listings[-1] or more]
         places, listings = list(compress(places, shown)), list(compress(listings, shown))
     skipped = len(kind)
@@ -203,10 +204,11 @@ def _length(page: rows.Written, limit: int, known: int) -> int:
     of so many that was said before.
 
     It has `limit` that are no tombstones. Where that takes more rows, it ends at a *milestone*, a tombstone that is
-    chosen by its place alone: what is added to one page, or forgotten, then leaves the following ones as they are."""
+    chosen by its place alone: what is added to one page, or forgotten, then leaves the following ones as they are.
+    Among places that are cut it does not go on: each search reads their whole group."""
     places, _, listings = page
-    if all(listings):
-        return limit
+    if all(listings) or max(map(len, places)) > rows.CUT:
+        return max(limit, known - 1)
     alive = list(compress(range(1, len(places) + 1), listings))
     most = min([*alive[limit - 1 : limit], limit + PASSED_MAX])
     for at in range(max(limit, known - 1), min(most, len(places))):

@@ -55,18 +55,18 @@ def test_who_is_silent_is_not_waited_for_when_the_others_know_a_newer_layout(sil
     run(main, 1)
 
 
-@pytest.mark.parametrize("do_agree", first_of(1, [True, False]))
-def test_a_list_passes_many_tombstones_in_few_rounds(do_agree: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("how", first_of(1, ["agreed", "compared", "cut"]))
+def test_a_list_passes_many_tombstones_in_few_rounds(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     rounds = 0
 
     async def counted(*arguments: Any) -> dict[int, Any]:
         nonlocal rounds
         rounds += 1
-        return await agreed_pages(*arguments) if do_agree else {}
+        return await agreed_pages(*arguments) if how != "compared" else {}
 
     async def main() -> None:
         async with SimCluster(1, nodes=6) as sim:
-            engine, keys = sim.engines[0], [f"{number:03}" for number in range(500)]
+            engine, keys = sim.engines[0], [f"{number:0{500 if how == 'cut' else 3}}" for number in range(500)]
             await engine.create_bucket("b")
             await asyncio.gather(*[engine.put_object("b", key, body(b""), 0, {}) for key in keys])
             await asyncio.gather(*[engine.delete_object("b", key) for key in keys[:-5]])
