@@ -68,6 +68,8 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
             )
     elif rates := sorted(second.ops for second in one.series if second.at_s + 1 <= round(one.seconds, 1)):
         found.append(f"seconds: fastest {rates[-1]:,} op/s, median {median(rates):,.0f}, slowest {rates[0]:,}")
+    if one.phase.operation == "degraded":
+        found.append('what a gateway has in its cache needs no node, unless [gateway] cache = "off"')
     if one.keys:
         found.append(f"{one.keys / one.seconds:,.0f} keys/s")
     if one.verified or one.mismatches:
