@@ -69,7 +69,9 @@ async def _base(call: Call, offset: int) -> ObjectInfo | None:
     except NoSuchKey:
         base = None
     if offset != (base.size if base is not None else 0):
-        raise InvalidWriteOffset("the write offset is not the size of the object")
+        raise InvalidWriteOffset(
+            "the write offset is not the size of the object; ask for that by HEAD, and append there"
+        )
     return base
 
 

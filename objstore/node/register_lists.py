@@ -120,7 +120,7 @@ class RegisterLists:
 
     def _paged(self, begun: _Begun, read: Sequence[Read], after: _Wholes) -> _Answer:
         """The digest of a page that was kept is told unasked: where partitions differ it saves a round."""
-        request, size = begun.request, 0
+        request, size, has_kept = begun.request, 0, any(begun.kept)
         pages: list[Page] = []
         for ask, kept, new, then, now in zip(request.asks, begun.kept, read, begun.wholes, after, strict=True):
             if new.is_dear:
@@ -132,7 +132,7 @@ class RegisterLists:
                 pages.append(NO_PAGE)
             elif ask.tell:
                 pages.append(replace(page, whole=whole))
-                size += size_of(page) if any(begun.kept) else 0  # else `list_pages` has seen all
+                size += size_of(page) if has_kept else 0  # else `list_pages` has seen all
             else:
                 pages.append(Page(page.digest, whole=whole))
         return RegPaged(pages, 0 if any([ask.read for ask in request.asks]) else self._store.changed.mark), b""
