@@ -20,11 +20,12 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
+from objstore import linux
 from objstore.model.ids import NodeId
 
 log = logging.getLogger(__name__)
 
-IS_POSSIBLE: Final = sys.platform == "linux" and sys.maxsize > 1 << 32 and hasattr(os, "memfd_create")
+IS_POSSIBLE: Final = linux.HAS_MEMORY_FILES and sys.maxsize > 1 << 32
 AGAIN_S: Final = 2.0  # after something has failed; most nodes are on other machines
 _PEER: Final = struct.Struct("3i")  # process, user and group at the other end
 
@@ -46,7 +47,7 @@ def offered(node: NodeId, format: int, words: int, lock: int) -> Iterator[memory
 
 
 def _offer(stack: contextlib.ExitStack, name: str, words: int, lock: int) -> memoryview:
-    memory = os.memfd_create("objstore-board")
+    memory = linux.memory_file("objstore-board")
     stack.callback(os.close, memory)
     os.ftruncate(memory, 8 * words)
     _, lifeline = map(stack.enter_context, socket.socketpair())

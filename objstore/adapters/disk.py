@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import PurePosixPath
 
+from objstore import linux
 from objstore.model.buffers import address_of, aligned_buffer
 from objstore.model.errors import Fatal
 from objstore.ports import BLOCK, Buffer, padded
@@ -27,7 +28,6 @@ _KEEP_SIZE = 0x01
 _PUNCH_HOLE = 0x02
 _BEGIN_TO_WRITE = 0x02  # SYNC_FILE_RANGE_WRITE
 _NO_HOLES = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)  # the file system cannot; harmless
-_NO_WAIT: int = getattr(os, "RWF_NOWAIT", 0)  # Linux: read what is in the page cache
 _DIRECT: int = getattr(os, "O_DIRECT", 0)
 _SAMPLED_BYTES = 128 * 1024  # what Linux reads ahead at a time, and so has in the cache together
 _Move = Callable[[int, list[memoryview], int], int]
@@ -83,19 +83,19 @@ class LocalFile:
         return b"".join(pieces)
 
     def is_cached(self, length: int, offset: int) -> bool:
-        if not _NO_WAIT:
+        if not linux.READS_CACHED:
             return False
-        sample = [bytearray(1)]
+        sample = bytearray(1)
         try:
             for at in (*range(offset, offset + length - 1, _SAMPLED_BYTES), offset + length - 1):
-                if os.preadv(self._fd, sample, at, _NO_WAIT) != 1:
+                if linux.read_cached(self._fd, sample, at) != 1:
                     return False
         except OSError:  # it is not in the page cache, or this file system cannot say; `pread` tells more
             return False
         return True
 
     def cache(self, length: int, offset: int) -> bool:
-        if not _NO_WAIT:
+        if not linux.READS_CACHED:
             return False
         nowhere = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
         try:
@@ -142,7 +142,7 @@ class LocalFile:
 
     def read_cached(self, place: memoryview, offset: int) -> bool:
         try:
-            return bool(_NO_WAIT) and os.preadv(self._fd, [place], offset, _NO_WAIT) == len(place)
+            return linux.READS_CACHED and linux.read_cached(self._fd, place, offset) == len(place)
         except OSError:  # as in `is_cached`
             return False
 

@@ -8,7 +8,6 @@ last socket has let go of it.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import mmap
 import os
 import resource
@@ -16,6 +15,7 @@ import weakref
 from collections.abc import Sequence
 from typing import Final
 
+from objstore import linux
 from objstore.model.limits import KIB
 from objstore.ports import Buffer
 
@@ -38,13 +38,13 @@ def freeze(buffers: Sequence[Buffer]) -> Sequence[Buffer]:
     """The same bytes: as one view of a `Frozen`, or of a copy where that is not worth it or cannot be. What they were
     read into is needed for other reads."""
     length = sum(map(len, buffers))
-    if length < BYTES_MIN or not hasattr(os, "memfd_create"):
+    if length < BYTES_MIN or not linux.HAS_MEMORY_FILES:
         return [b"".join(buffers)]
     with contextlib.suppress(OSError), contextlib.ExitStack() as closing:
-        descriptor = os.memfd_create("objstore-cache", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        descriptor = linux.memory_file("objstore-cache")
         closing.callback(os.close, descriptor)
         if _is_to_spare(descriptor) and os.writev(descriptor, buffers) == length:
-            fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SHRINK)
+            linux.seal(descriptor, linux.SEAL_WRITE | linux.SEAL_SHRINK)
             frozen = Frozen(descriptor, length, mmap.MAP_PRIVATE, mmap.PROT_READ)
             frozen.descriptor = descriptor
             weakref.finalize(frozen, closing.pop_all().close)

@@ -14,18 +14,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
-import fcntl
 import mmap
 import os
 import sys
 from typing import Final
 
+from objstore import linux
 from objstore.model.buffers import address_of
 from objstore.model.limits import KIB, MIB
 from objstore.ports import padded
 from objstore.wire.messages import Share
 
-IS_POSSIBLE: Final = sys.platform == "linux" and sys.maxsize > 1 << 32 and hasattr(os, "memfd_create")
+IS_POSSIBLE: Final = linux.HAS_MEMORY_FILES and sys.maxsize > 1 << 32
 BYTES_MIN: Final = 64 * KIB  # less comes with its message in one read
 SLOT_BYTES_MAX: Final = 4 * MIB + 128 * KIB
 SLOTS_MAX: Final = 64  # at a time
@@ -56,10 +56,10 @@ class Arena:
 
     def __init__(self) -> None:
         name = f"objstore-arena-{os.urandom(8).hex()}"
-        self._file = open(os.memfd_create(name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING), "rb", 0)  # noqa: SIM115
+        self._file = open(linux.memory_file(name), "rb", 0)  # noqa: SIM115
         try:
             os.ftruncate(self._file.fileno(), ARENA_BYTES + SLOT_BYTES_MAX)
-            fcntl.fcntl(self._file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)  # the server would die of that
+            linux.seal(self._file.fileno(), linux.SEAL_SHRINK)  # the server would die of that
             self._memory = _mapped(self._file.fileno())
         except OSError:
             self._file.close()
@@ -144,7 +144,7 @@ class Attached:
         with open(path, "r+b", 0) as file:
             if os.readlink(f"/proc/self/fd/{file.fileno()}") != expected:
                 raise OSError(f"{path} is no longer the memory that was offered")
-            if not fcntl.fcntl(file, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK:
+            if not linux.seals_of(file.fileno()) & linux.SEAL_SHRINK:
                 raise OSError(f"{path} may be cut")
             self._memory = _mapped(file.fileno())
         self._address = address_of(self._memory)

@@ -16,11 +16,12 @@ PURE = {
     "objstore.lifecycle.rules": {"objstore.model"},
     "gateway.s3": {"objstore.model", "objstore.engine.types"},
 }
-_CORE = {"objstore.model", "objstore.wire", "objstore.ports", "objstore.pulse"}
+_CORE = {"objstore.model", "objstore.wire", "objstore.ports", "objstore.pulse", "objstore.linux"}
 _STORAGE = _CORE | {"objstore.placement", "objstore.codec", "objstore.register", "objstore.cluster"}
 SHELL = {
     "objstore": set(),
     "objstore.pulse": set(),
+    "objstore.linux": {"objstore.model"},
     "objstore.config": {"objstore.model"},
     "objstore.adapters": _CORE,
     "objstore.rpc": _CORE,

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from objstore import linux
 from objstore.model.buffers import address_of
 from objstore.model.errors import DeadlineExceeded, InvalidRequest, Unreachable
 from objstore.ports import BLOCK
@@ -180,7 +181,7 @@ def test_a_place_that_is_not_shared_is_refused(run: Run) -> None:
 
 def test_nothing_is_opened_but_the_memory_that_was_offered(tmp_path: Path) -> None:
     memory = Arena()
-    with open(tmp_path / "file", "wb") as file, open(os.memfd_create("loose"), "wb") as loose:
+    with open(tmp_path / "file", "wb") as file, open(linux.memory_file("loose"), "wb") as loose:
         loose.truncate(BLOCK)
         for offer in (
             Share(file.fileno(), memory.offer.name),
