@@ -198,13 +198,14 @@ class SegmentWriter:
 
     async def _finish_sinks(self, deadline: float) -> list[int]:
         """Shards that are not durable. From the deadline on nobody waits for stand-ins if they cannot save it;
-        a straggler that stands in is waited for as he would have been with his own shard."""
+        one that has answered, or a straggler, is waited for as he would have been with a shard of his own."""
         sinks, busy = self._sinks, self._busy.sinks
         for sink in sinks:
             sink.finish()
         await self._hurry(deadline)
         if busy:
-            hoped = [shard for shard in busy if not sinks[shard].error or sinks[shard].node in self.relieved]
+            alive = (*self._took_s, *self.relieved)
+            hoped = [shard for shard in busy if not sinks[shard].error or sinks[shard].node in alive]
             lost = [
                 shard
                 for shard, sink in enumerate(sinks)

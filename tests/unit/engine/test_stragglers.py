@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from objstore.engine import scattering
 from objstore.engine.stragglers import LASTING_S, PAUSE_MAX_S, REMEMBERED_S, STRIKES, Stragglers
 from objstore.model.errors import Overloaded
 from objstore.model.ids import NodeId
@@ -198,6 +199,19 @@ def test_a_straggler_that_stands_in_has_as_much_time_as_he_would_have_had() -> N
         diverted = sum(rig.engine.diverted.values())
         await asyncio.gather(*(rig.engine.put_object("b", key, body(rig.data), len(rig.data), {}) for key in "xy"))
         assert sum(rig.engine.diverted.values()) > diverted
+
+    with_rig(case, 9_000_000, nodes=7)
+
+
+def test_a_stand_in_that_has_taken_all_windows_has_as_much_time_for_its_disk_as_an_owner() -> None:
+    async def case(rig: Rig) -> None:
+        rig.delay_s = scattering.SECOND_CHANCE_S + 1
+        for machine in rig.sim.machines[3:]:
+            assert machine.service is not None
+            machine.service._handlers[FragCommit] = rig.slowly(machine.service._handlers[FragCommit])
+        for machine in (rig.sim.machines[0], rig.sim.machines[2]):
+            rig.sim.kill(machine, dark=True)
+        await asyncio.gather(*(rig.engine.put_object("b", key, body(rig.data), len(rig.data), {}) for key in "xyz"))
 
     with_rig(case, 9_000_000, nodes=7)
 
