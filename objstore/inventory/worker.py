@@ -10,9 +10,8 @@ count for the destination's quota, and are not refused by it.
 
 from __future__ import annotations
 
-import gzip
-import io
 import logging
+import zlib
 from collections.abc import AsyncIterator, Callable, Mapping
 
 import msgspec
@@ -39,6 +38,7 @@ from objstore.ports import Buffer, Clock, Random
 
 log = logging.getLogger(__name__)
 
+_GZIP = 16 + zlib.MAX_WBITS  # how zlib is asked for that format
 FILE_BYTES = 8 << 20  # of a file of a report, compressed
 AGAIN_MS = 600_000  # after an attempt that failed
 
@@ -163,21 +163,20 @@ class _Filling:
     """A file of a report, as far as it is."""
 
     def __init__(self) -> None:
-        self._buffer = io.BytesIO()
-        self._file = gzip.GzipFile(fileobj=self._buffer, mode="wb", compresslevel=6, mtime=0)
+        self._packed = bytearray()
+        self._packer = zlib.compressobj(6, wbits=_GZIP)
         self.lines = 0
 
     @property
     def size(self) -> int:
-        return self._buffer.tell()
+        return len(self._packed)
 
     def add(self, rows: list[Row], columns: tuple[str, ...]) -> None:
-        self._file.write(lines(rows, columns))
+        self._packed += self._packer.compress(lines(rows, columns))
         self.lines += len(rows)
 
     def end(self) -> bytes:
-        self._file.close()
-        return self._buffer.getvalue()
+        return bytes(self._packed + self._packer.flush())
 
 
 def _read(raw: bytes | None) -> dict[str, Written]:

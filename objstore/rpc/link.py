@@ -62,7 +62,8 @@ class Link(asyncio.BufferedProtocol):
         self.queue: deque[tuple[Sequence[Payload], asyncio.Future[Any] | None]] = deque()
         self._flush_due = False
         self._is_open = False  # nothing of the handshake is left to be sent
-        self._is_vectored = sys.version_info >= (3, 12) or not isinstance(self.loop, asyncio.SelectorEventLoop)
+        # `writelines` of asyncio's own loop copies before Python 3.12, and then never asks to pause (CVE-2024-12254).
+        self._is_vectored = sys.version_info >= (3, 13, 2) or not isinstance(self.loop, asyncio.SelectorEventLoop)
 
     def received(self, event: Event) -> None:
         raise NotImplementedError

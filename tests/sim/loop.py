@@ -144,6 +144,7 @@ class SimLoop(asyncio.BaseEventLoop):
                     handle.context.run(handle.callback, *handle.args)
                 except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - as every loop
                     self.call_exception_handler({"message": f"Exception in {handle.callback}", "exception": error})
+            del handle  # since Python 3.12 the error of a task holds this frame, which would hold the task
 
     def _advance(self) -> None:
         """To the next timer, if nothing is due before. Makes due those of that moment."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import warnings
 from collections import Counter
 from pathlib import Path
 from random import Random
@@ -175,7 +176,8 @@ def test_a_store_cut_anywhere_is_set_aside_or_can_be_written(
             continue
         assert found == rows, pages
         seen["sound"] += 1
-        child = os.fork()  # what comes may end it
+        with warnings.catch_warnings(action="ignore"):  # of threads of pytest, none of whose locks the child takes
+            child = os.fork()  # what comes may end it
         if child == 0:
             store = SealedKV(LmdbKV(folder / "kv", TABLES), COUNTED)
             for number in range(20):

@@ -152,7 +152,8 @@ def test_what_is_not_known_is_asked_of_one_replica(play: Callable[[Script], None
     async def script(lister: Lister) -> None:
         assert (await lister.engine.list_objects("b", delimiter="1")).prefixes == ["k01", "k1"]
         partitions = [ask.partition for one in lister.asked if isinstance(one, RegPages) for ask in one.asks]
-        assert 10 < len(partitions) == len(set(partitions))
+        bucket = await lister.engine.get_bucket("b")
+        assert sorted(partitions) == list(lister.engine.peers.topology.partitions_of(bucket.id))
         assert [await lister.read(KEYS[0]) for _ in range(2)] == [(b"x", 1), (b"x", 0)]
         for key in KEYS[:2]:
             await lister.put(key, data=b"new")

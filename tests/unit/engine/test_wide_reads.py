@@ -212,7 +212,9 @@ def test_without_shards_each_reader_has_its_own_time(with_rig: Callable[[Case], 
         began = now()
         with pytest.raises(QuorumLost):
             await rig.read(0, BATCH)
-        assert 4 < now() - began < limits.OPERATION_TIMEOUT_S and isinstance(first.exception(), QuorumLost)
+        assert 4 < now() - began < limits.OPERATION_TIMEOUT_S
+        await asyncio.wait([first], timeout=0.5)
+        assert isinstance(first.exception(), QuorumLost)
 
     with_rig(case)
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from objstore.codec.windows import Outgoing
 from objstore.engine import scattering, writing
 from objstore.engine.peers import Peers
-from objstore.model.errors import ObjstoreError, Overloaded
+from objstore.model.errors import ObjstoreError, Overloaded, Unreachable
 from objstore.model.ids import NodeId
 from objstore.model.limits import MIB
 from objstore.model.manifest import BlobRef
@@ -39,9 +39,10 @@ async def shards_of(peers: Peers, blob: BlobRef, segment: int) -> dict[NodeId, l
     """By node, on all that are up."""
     found: dict[NodeId, list[int]] = {}
     for node in peers.live():
-        located, _ = await peers.call(node, FragLocate(blob.id, segment))
-        assert isinstance(located, FragLocated)
-        found[node] = list(located.shards)
+        with suppress(Unreachable):  # its lease outlasts it
+            located, _ = await peers.call(node, FragLocate(blob.id, segment))
+            assert isinstance(located, FragLocated)
+            found[node] = list(located.shards)
     return found
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
@@ -32,24 +32,30 @@ BITS = 4
 T = TypeVar("T")
 
 
-class InlineExecutor(ThreadPoolExecutor):
-    """Runs jobs at once, in the loop: one order of events, and no threads around the simulated stores."""
+class InlineLoop(asyncio.SelectorEventLoop):
+    """Runs jobs at once, and tells of them in its next turn: one order of events, with any release of Python, and no
+    threads around the simulated stores."""
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        done: Future[T] = Future()
+    untold: list[Callable[[], None]] | None = None  # while it is set, whoever took it tells
+
+    def run_in_executor(self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+        done: asyncio.Future[T] = self.create_future()
         try:
-            done.set_result(fn(*args, **kwargs))
+            end = partial(done.set_result, func(*args))
         except Exception as error:  # noqa: BLE001 - handed to whoever waits, like a real executor does
-            done.set_exception(error)
+            end = partial(done.set_exception, error)
+
+        def tell() -> None:
+            if not done.cancelled():
+                end()
+
+        (self.call_soon if self.untold is None else self.untold.append)(tell)
         return done
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
-    async def inline() -> T:
-        asyncio.get_running_loop().set_default_executor(InlineExecutor(max_workers=1))
-        return await main
-
-    return asyncio.run(inline())
+    with asyncio.Runner(loop_factory=InlineLoop) as runner:
+        return runner.run(main)
 
 
 class FakeClock:

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Callable
-from concurrent.futures import Future
 from random import Random
-from typing import Any
 
 import pytest
 
@@ -44,7 +42,7 @@ from objstore.wire.messages import (
 )
 from tests.unit.node.rig import (
     BUCKET,
-    InlineExecutor,
+    InlineLoop,
     Rig,
     ask,
     ballot,
@@ -132,27 +130,16 @@ def test_they_are_committed_soon_and_whoever_walks_over_rows_finds_them_before(
     with_node(test)
 
 
-class Held(InlineExecutor):
-    """Does its one job at once, and says so when it is told to."""
-
-    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        self.done = super().submit(fn, *args, **kwargs)
-        self.told: Future[Any] = Future()
-        return self.told
-
-    def tell(self) -> None:
-        self.told.set_result(self.done.result())
-
-
-async def rows_on_their_way(rig: Rig, node: NodeService) -> Held:
-    """The store has them, and the node does not know it yet."""
-    loop, before, held = asyncio.get_running_loop(), rig.sim_kv.commits, Held(max_workers=1)
-    loop.set_default_executor(held)
+async def rows_on_their_way(rig: Rig, node: NodeService) -> Callable[[], None]:
+    """The store has them, and the node does not know it until what is returned is called."""
+    loop, before = asyncio.get_running_loop(), rig.sim_kv.commits
+    assert isinstance(loop, InlineLoop)
+    loop.untold = []
     node._commits._flush_now()
     await asyncio.sleep(0)
-    loop.set_default_executor(InlineExecutor(max_workers=1))
+    [tell], loop.untold = loop.untold, None
     assert rig.sim_kv.commits == before + 1 and node._commits.ahead
-    return held
+    return tell
 
 
 def test_registers_go_on_while_rows_follow_and_what_is_newer_stays_ahead() -> None:
@@ -161,12 +148,12 @@ def test_registers_go_on_while_rows_follow_and_what_is_newer_stays_ahead() -> No
         node = await rig.open()
         for name, time in ((b"a", 1), (b"b", 2), (b"c", 3)):
             await accept(node, name, time)
-        held = await rows_on_their_way(rig, node)
+        tell = await rows_on_their_way(rig, node)
         before = rig.sim_kv.commits
         assert await accept(node, b"a", 5, b"newer") == RegAccepted()
         await ask(node, RegPrepare(P, TAG, key(b"b"), ballot(7)))
         assert rig.sim_kv.commits == before and node._commits._following is not None
-        held.tell()
+        tell()
         await node._commits._following
         waiting = {at[1][2:] for at in node._commits.ahead}
         assert waiting == {key(b"a"), key(b"b")}
@@ -189,13 +176,13 @@ def test_a_batch_that_writes_rows_itself_waits_for_those_that_follow() -> None:
         node = await rig.open()
         await accept(node, b"first", 1)
         await accept(node, b"a", 2)
-        held = await rows_on_their_way(rig, node)
+        tell = await rows_on_their_way(rig, node)
         before = rig.sim_kv.commits
         fencing = asyncio.ensure_future(ask(node, RegFence([P + 1], TAG)))
         accepting = asyncio.ensure_future(accept(node, b"a", 5, b"newer"))
         await asyncio.sleep(0.05)
         assert rig.sim_kv.commits == before and not fencing.done()
-        held.tell()
+        tell()
         await asyncio.gather(fencing, accepting)
         await level(node)
         assert not node._commits.ahead

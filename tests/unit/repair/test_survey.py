@@ -12,6 +12,7 @@ import pytest
 from objstore.cluster.directory import Directory
 from objstore.engine.calls import ask
 from objstore.engine.peers import Peers
+from objstore.engine.uploadstate import part_key
 from objstore.model.errors import ObjstoreError, Unreachable
 from objstore.model.ids import NodeId
 from objstore.model.records import Space
@@ -410,7 +411,10 @@ def test_parts_of_an_upload_that_is_over_refer_to_nothing_also_when_a_later_read
             engine = sim.engines[0]
             buckets = sorted([await engine.create_bucket("b"), await engine.create_bucket("c")], key=lambda one: one.id)
             first, last = (bucket.name for bucket in buckets)
-            upload = await engine.create_upload(first, "big", {})
+            topology, partition = engine.peers.topology, -1
+            while partition not in topology.partitions_of(buckets[1].id):
+                upload = await engine.create_upload(first, "big", {})
+                partition = topology.partition_of_register(part_key(buckets[0].id, bytes.fromhex(upload), 1))
             await engine.put_part(first, "big", upload, 1, body(bytes(60_000)), 60_000)
             await engine.abort_upload(first, "big", upload)
             for i in range(200):
@@ -431,8 +435,7 @@ def test_parts_of_an_upload_that_is_over_refer_to_nothing_also_when_a_later_read
             looker.calls.instead = fail_after_the_part
             await looker.look()
             assert Space.PART in seen
-            [part] = [key for table in looker.inventory.records.values() for key in table if key[16] == Space.PART]
-            partition = next(p for p, table in looker.inventory.records.items() if part in table)
+            assert [key[16] for key in looker.inventory.records[partition]].count(Space.PART) == 1
             assert partition in failed
             looker.calls.instead = lambda node, request: None
             await looker.look(2)
