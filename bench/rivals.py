@@ -3,14 +3,15 @@
 A cell is the median of the rounds: operations a second, and in brackets the milliseconds of CPU of all processes for
 each. The last column is the first server over the best rival of that row, in both. `uncached` is no rival but objstore
 with `gateway.cache = "off"`. Each row has a bucket of its own, and reads find the same objects on all servers. How
-these are set up: bench/servers.py.
+these are set up: bench/servers.py. A request that fails ends the bench if it was ours; those of rivals are named.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple
 
@@ -64,7 +65,7 @@ async def measure(servers: Sequence[Server], row: Row, seconds: float, rounds: i
     warmup_s = min(WARMUP_S, seconds) * row.times
     phase = Phase(row.operation, row.size, row.connections, seconds * row.times, warmup_s, prepared=row.objects)
     async with sessions(servers) as opened:
-        found = await in_turn([(session, phase) for session in opened], rounds)
+        found = await in_turn([(session, phase) for session in opened], rounds, may_fail=SERVERS.keys() - OURS)
     return {server.endpoint.name: one for server, one in zip(servers, found, strict=True)}
 
 
@@ -80,7 +81,14 @@ def table(found: Mapping[str, Rounds]) -> list[str]:
         if rivals and (least_ms := min(cpu_ms[name] for name in rivals)):
             ratios = f"{rate[names[0]] / max(rate[name] for name in rivals):.2f} ({cpu_ms[names[0]] / least_ms:.2f})"
         lines.append([row, *(f"{number(rate[name])} ({number(cpu_ms[name])})" for name in names), ratios])
-    return aligned(lines)
+    return [*aligned(lines), *_failures(found)]
+
+
+def _failures(found: Mapping[str, Rounds]) -> Iterator[str]:
+    for row, servers in found.items():
+        for name, rounds in servers.items():
+            for problem, count in sum((Counter(one.errors) for one in rounds), Counter[str]()).items():
+                yield f"not counted in {row}: {count:,} times {problem} of {name}"
 
 
 def main(words: Sequence[str] | None = None) -> int:

@@ -18,7 +18,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractContextManager,
     AsyncExitStack,
@@ -72,22 +72,26 @@ async def sessions(servers: Sequence[Server]) -> AsyncIterator[list[Session]]:
         yield [await stack.enter_async_context(one) for one in made]
 
 
-async def in_turn(turns: Sequence[tuple[Session, Phase]], rounds: int) -> list[list[Measured]]:
-    """The rounds of each. A B C, C B A: what one leaves to be done in the background does not always meet the same."""
+async def in_turn(
+    turns: Sequence[tuple[Session, Phase]], rounds: int, may_fail: Collection[str] = ()
+) -> list[list[Measured]]:
+    """The rounds of each. A B C, C B A: what one leaves to be done in the background does not always meet the same.
+
+    `may_fail`: the names of servers whose failed requests do not end the bench."""
     for session, phase in turns:
         if phase.operation not in WRITES:
             await session.fill(phase, quiet)
     found: list[list[Measured]] = [[] for _ in turns]
     for number in range(rounds):
         for (session, phase), into in list(zip(turns, found, strict=True))[:: -1 if number % 2 else 1]:
-            into.append(checked(session, await session.measure(phase, quiet)))
+            into.append(checked(session, await session.measure(phase, quiet), session.endpoint.name in may_fail))
     return found
 
 
-def checked(session: Session, one: Measured) -> Measured:
+def checked(session: Session, one: Measured, may_fail: bool = False) -> Measured:
     """SystemExit if its figures are not to be trusted; else whoever waits is told that it goes on."""
     what = f"{session.endpoint.name}: {title(one.phase)}"
-    if one.errors or not one.ops:
+    if not one.ops or (one.errors and not may_fail):
         raise SystemExit(f"{what}: {one.errors or 'no operation ended in time'}")
     print(f"{what}: {one.ops_per_s:,.1f} op/s", file=sys.stderr)
     return one

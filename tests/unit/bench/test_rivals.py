@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
 from bench.rivals import table
+from bench.servers import in_turn
 from objstore.bench.model import Measured, Phase, Quantiles
 
 
@@ -19,3 +27,19 @@ def test_the_fastest_rival_and_the_cheapest_need_not_be_the_same_and_ours_are_no
     }
     _, row = table({"put": rounds})
     assert " ".join(row.split()) == "put 400 (2.00) 900 (0.20) 200 (10.0) 100 (1.00) 2.00 (2.00)"
+
+
+def test_a_failed_request_of_a_rival_is_named_and_one_of_ours_ends_the_bench() -> None:
+    failing = replace(measured(100, 1.0), errors={"500 InternalError": 2})
+
+    async def measure(*_: object) -> Measured:
+        return failing
+
+    def rounds_of(name: str) -> list[Measured]:
+        session: Any = SimpleNamespace(endpoint=SimpleNamespace(name=name), measure=measure)
+        return asyncio.run(in_turn([(session, failing.phase)], 2, may_fail={"rival"}))[0]
+
+    lines = table({"put": {"objstore": [measured(200, 1.0)], "rival": rounds_of("rival")}})
+    assert lines[2:] == ["not counted in put: 4 times 500 InternalError of rival"]
+    with pytest.raises(SystemExit, match="InternalError"):
+        rounds_of("objstore")
