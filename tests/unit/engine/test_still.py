@@ -44,14 +44,15 @@ class Lister:
         self.asked.clear()
         return (await self.sim.engines[0].list_objects("b")).keys, bool(self.asked)
 
-    async def settle(self) -> None:
+    async def settle(self, look: Callable[[], Awaitable[tuple[list[str], bool]]] | None = None) -> None:
         """Pages are read and kept, and the next poll is not due for a while."""
+        look = look or self.look
         for _ in range(2):
             await asyncio.sleep(TRUSTED_S)
             for _ in range(4):
-                await self.look()
+                await look()
                 await asyncio.sleep(0.02)
-        assert not (await self.look())[1]
+        assert not (await look())[1]
 
     async def read(self, key: str) -> tuple[bytes | None, int]:
         """Its bytes, and how many nodes were asked."""
@@ -118,6 +119,23 @@ def test_writes_to_another_bucket_cost_no_question(play: Callable[[Script], None
         await lister.settle()
         await lister.put("second", "other")
         assert await lister.look() == (KEYS, False)
+
+    play(script)
+
+
+def test_buckets_are_listed_without_a_question_until_another_gateway_makes_or_deletes_one(
+    play: Callable[[Script], None],
+) -> None:
+    async def script(lister: Lister) -> None:
+        async def look() -> tuple[list[str], bool]:
+            lister.asked.clear()
+            return [one.name for one in await lister.engine.bucket_entries()], bool(lister.asked)
+
+        other = lister.sim.engines[1]
+        for change, names in ((other.create_bucket, ["b", "c"]), (other.delete_bucket, ["b"])):
+            await lister.settle(look)
+            await change("c")
+            assert await look() == (names, True)
 
     play(script)
 
