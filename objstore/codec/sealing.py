@@ -16,7 +16,6 @@ What the units of an object are, and in which order, is said by its register, no
 from __future__ import annotations
 
 import hmac
-from collections.abc import Sequence
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -76,24 +75,14 @@ class Unit:
         self._aead = AESGCM(_derived(data_key, _UNIT + name))
         self._last = _chunks(size, CHUNK) - 1
 
-    def seal(self, first: int, plain: Buffer) -> bytes:
-        """Whole chunks from number `first` on."""
-        view = memoryview(plain)
-        pieces = (view[at : at + CHUNK] for at in range(0, len(view), CHUNK))
-        return b"".join(
-            self._aead.encrypt(self._nonce(number), piece, self._mark(number))
-            for number, piece in enumerate(pieces, first)
-        )
+    def seal(self, number: int, plain: Buffer) -> bytes:
+        """One whole chunk."""
+        return self._aead.encrypt(self._nonce(number), plain, self._mark(number))
 
-    def open(self, first: int, sealed: Buffer) -> Sequence[bytes]:
-        """The plain bytes of whole chunks from number `first` on. Corrupt: one of them is not what was sealed."""
-        view = memoryview(sealed)
-        pieces = (view[at : at + CHUNK + TAG] for at in range(0, len(view), CHUNK + TAG))
+    def open(self, number: int, sealed: Buffer) -> bytes:
+        """The plain bytes of one whole chunk. Corrupt: it is not what was sealed."""
         try:
-            return [
-                self._aead.decrypt(self._nonce(number), piece, self._mark(number))
-                for number, piece in enumerate(pieces, first)
-            ]
+            return self._aead.decrypt(self._nonce(number), sealed, self._mark(number))
         except InvalidTag:
             raise Corrupt("an encrypted body does not verify: its bytes are not those that were sealed") from None
 

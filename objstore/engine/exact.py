@@ -55,6 +55,14 @@ class ExactReader:
         await self.fill([memoryview(out)])
         return out
 
+    async def view(self, length: int) -> Buffer:
+        """As `read`, for who only looks: no copy is made of what has come, and lies in one piece."""
+        if length > len(self._rest):
+            return await self.read(length)
+        found, self._rest = self._rest[:length], self._rest[length:]
+        self.taken += length
+        return found
+
     async def fill(self, places: Sequence[memoryview]) -> None:
         """The next bytes of the body into these places, one after the other. IncompleteBody as above."""
         body, end = self._body, self.taken + sum(map(len, places))

@@ -1,6 +1,8 @@
 """Encrypting bodies on their way to the blobs, and decrypting them on their way back: codec/sealing.py as streams.
 
 The engine is handed an open `Sealing` by whoever has the keys; it keeps nothing of it but the record.
+The cipher runs on the event loop, chunk by chunk, each of which is passed on while it is in the processor's cache: a
+thread would have to get the interpreter's lock back after each.
 """
 
 from __future__ import annotations
@@ -9,20 +11,18 @@ import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias
 
 from objstore.codec import sealing as codec
 from objstore.codec.sealing import CHUNK, INLINE, KEY, SALT, TAG, Unit, plain_size, sealed_range
 from objstore.engine.exact import ExactReader
 from objstore.engine.reading import BlobReader
+from objstore.engine.scattering import HASH_INLINE_BYTES_MAX
 from objstore.model.manifest import BlobRef, skipped_to
 from objstore.model.sealed import Sealed
 from objstore.ports import Buffer, Random
 
-BATCH = 16 * CHUNK  # sealed or opened at once
-THREAD_BYTES_MIN = 4 * CHUNK  # below this a thread costs more than the cipher itself
-
-T = TypeVar("T")
+BATCH = 16 * CHUNK  # received and hashed at once; sealed or opened before others have their turn
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,17 +70,27 @@ class SealedBody:
         self._unit = Unit(sealing.data_key, unit, size)
         self.md5 = hashlib.md5(usedforsecurity=False)
         self._hashed = hashed
+        self._hashing: asyncio.Future[None] | None = None
 
     async def chunks(self) -> AsyncIterator[Buffer]:
         for offset in range(0, self._size, BATCH):
-            plain = await self._plain.read(min(BATCH, self._size - offset))
-            yield await _off_loop(len(plain), self._seal, offset // CHUNK, plain)
+            plain = memoryview(await self._plain.read(min(BATCH, self._size - offset)))
+            if self._hashed:
+                await self._begin_to_hash(plain)
+            for at in range(0, len(plain), CHUNK):
+                yield self._unit.seal((offset + at) // CHUNK, plain[at : at + CHUNK])
+        if self._hashing is not None:
+            await self._hashing
         await self._plain.expect_end()
 
-    def _seal(self, first: int, plain: Buffer) -> bytes:
-        if self._hashed:
+    async def _begin_to_hash(self, plain: Buffer) -> None:
+        """It goes on while these are sealed and the next come in."""
+        if self._hashing is not None:
+            await self._hashing
+        if len(plain) <= HASH_INLINE_BYTES_MAX:
             self.md5.update(plain)
-        return self._unit.seal(first, plain)
+        else:
+            self._hashing = asyncio.get_running_loop().run_in_executor(None, self.md5.update, plain)
 
 
 async def unsealed(
@@ -95,15 +105,13 @@ async def unsealed(
     try:
         for blob, first, _, count, skip, left in spans:
             unit = Unit(sealing.data_key, blob.id, plain_size(blob.size))
-            while count:
-                batch = await source.read(min(count, BATCH // CHUNK * (CHUNK + TAG)))
-                count -= len(batch)
-                for piece in await _off_loop(len(batch), unit.open, first, batch):
-                    shown = memoryview(piece)[skip : skip + left]
-                    skip = 0
-                    left -= len(shown)
-                    yield shown
-                first += BATCH // CHUNK
+            for number, at in enumerate(range(0, count, CHUNK + TAG), first):
+                if at and not number % (BATCH // CHUNK):
+                    await asyncio.sleep(0)  # out of the cache, to a quick client, nothing else would wait
+                chunk = await source.view(min(count - at, CHUNK + TAG))
+                shown = memoryview(unit.open(number, chunk))[skip : skip + left]
+                skip, left = 0, left - len(shown)
+                yield shown
     finally:
         if isinstance(stream, AsyncGenerator):
             await stream.aclose()
@@ -140,10 +148,5 @@ def _spans(blobs: tuple[BlobRef, ...], offset: int, length: int) -> list[_Span]:
 
 def unsealed_inline(data: bytes, size: int, sealing: Sealing) -> bytes:
     """The plain bytes of an inline body. Corrupt."""
-    return b"".join(Unit(sealing.data_key, INLINE, size).open(0, data))
-
-
-async def _off_loop(size: int, work: Callable[[int, Buffer], T], first: int, data: Buffer) -> T:
-    if size < THREAD_BYTES_MIN:
-        return work(first, data)
-    return await asyncio.get_running_loop().run_in_executor(None, work, first, data)
+    unit, starts = Unit(sealing.data_key, INLINE, size), range(0, len(data), CHUNK + TAG)
+    return b"".join([unit.open(number, data[at : at + CHUNK + TAG]) for number, at in enumerate(starts)])

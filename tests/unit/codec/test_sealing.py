@@ -14,6 +14,7 @@ from objstore.model.errors import Corrupt
 from objstore.model.sealed import Sealed, parse_keys, show_key
 
 DATA_KEY, KEY, OTHER, SALT = (bytes([value]) * 32 for value in (1, 2, 3, 4))
+STEP = CHUNK + TAG
 SIZES = st.one_of(st.integers(0, 3 * CHUNK), st.sampled_from([n * CHUNK + d for n in (1, 2, 3) for d in (-1, 0, 1)]))
 
 
@@ -21,15 +22,19 @@ def body(size: int) -> bytes:
     return bytes(i % 251 for i in range(size))
 
 
-def opened(unit: Unit, sealed: bytes) -> bytes:
-    return b"".join(unit.open(0, sealed))
+def seal(unit: Unit, plain: bytes) -> bytes:
+    return b"".join(unit.seal(at // CHUNK, plain[at : at + CHUNK]) for at in range(0, len(plain), CHUNK))
+
+
+def opened(unit: Unit, sealed: bytes, first: int = 0) -> bytes:
+    return b"".join(unit.open(first + at // STEP, sealed[at : at + STEP]) for at in range(0, len(sealed), STEP))
 
 
 @given(SIZES)
 @settings(deadline=None, max_examples=30)
 def test_what_was_sealed_opens(size: int) -> None:
     unit = Unit(DATA_KEY, b"u", size)
-    sealed = unit.seal(0, body(size))
+    sealed = seal(unit, body(size))
     assert len(sealed) == sealed_size(size) and plain_size(len(sealed)) == size
     assert opened(unit, sealed) == body(size)
 
@@ -45,17 +50,16 @@ def test_a_range_lies_in_the_chunks_that_are_named(size: int, data: st.DataObjec
     offset = data.draw(st.integers(0, size - 1))
     length = data.draw(st.integers(1, size - offset))
     unit = Unit(DATA_KEY, b"u", size)
-    sealed = unit.seal(0, body(size))
+    sealed = seal(unit, body(size))
     first, start, count = sealed_range(size, offset, length)
     assert count <= sealed_size(length) + 2 * (CHUNK + TAG)
-    plain = b"".join(unit.open(first, sealed[start : start + count]))
+    plain = opened(unit, sealed[start : start + count], first)
     skip = offset - first * CHUNK
     assert plain[skip : skip + length] == body(size)[offset : offset + length]
 
 
 SIZE = 2 * CHUNK + 100
-SEALED = Unit(DATA_KEY, b"u", SIZE).seal(0, body(SIZE))
-STEP = CHUNK + TAG
+SEALED = seal(Unit(DATA_KEY, b"u", SIZE), body(SIZE))
 
 
 @pytest.mark.parametrize("at", [0, CHUNK, STEP, len(SEALED) - 1])
@@ -86,9 +90,9 @@ def test_bytes_of_another_unit_or_object_do_not_open() -> None:
 
 def test_the_same_bytes_never_look_the_same() -> None:
     same = bytes(2 * CHUNK)
-    sealed = Unit(DATA_KEY, b"u", len(same)).seal(0, same)
+    sealed = seal(Unit(DATA_KEY, b"u", len(same)), same)
     assert sealed[:CHUNK] != sealed[STEP : STEP + CHUNK]
-    assert sealed != Unit(DATA_KEY, b"v", len(same)).seal(0, same)
+    assert sealed != seal(Unit(DATA_KEY, b"v", len(same)), same)
 
 
 def test_a_data_key_opens_under_its_key_and_for_its_bucket_only() -> None:

@@ -1,17 +1,21 @@
-"""Ranges of an encrypted object of many parts."""
+"""Encrypted bodies as streams: whatever pieces they come in, and ranges of an object of many parts."""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import random
 from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import Mock, patch
 
-from objstore.codec.sealing import Unit, plain_size
-from objstore.engine.sealing import Sealing, unsealed
+import pytest
+
+from objstore.codec.sealing import CHUNK, TAG, Unit, plain_size
+from objstore.engine.sealing import BATCH, SealedBody, Sealing, unsealed
 from objstore.model.ids import BlobId
 from objstore.model.manifest import BlobRef
+from tests.sim.loop import run
 
 KEY = bytes(32)
 
@@ -36,3 +40,29 @@ def test_a_range_is_right_is_one_read_and_takes_no_look_at_most_parts() -> None:
             assert reader.read.call_count == 1
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("size", [CHUNK, 3 * BATCH, 3 * BATCH + 1])
+@pytest.mark.parametrize("piece", [50_000, CHUNK + TAG, 4 * CHUNK, 4 * BATCH])
+def test_a_body_is_hashed_in_order_and_comes_back_while_others_have_turns(size: int, piece: int) -> None:
+    plain, blob, sealing = random.Random(size).randbytes(size), BlobId(bytes(16)), Sealing(Mock(), KEY)
+
+    async def pieces(data: bytes) -> AsyncIterator[bytes]:
+        for at in range(0, len(data), piece):
+            yield data[at : at + piece]
+
+    async def main() -> None:
+        loop: Any = asyncio.get_running_loop()
+        loop.slow_jobs[""] = 1.0  # threads end in any order
+        body = SealedBody(pieces(plain), size, sealing, blob, hashed=True)
+        sealed = b"".join([chunk async for chunk in body.chunks()])
+        assert body.md5.digest() == hashlib.md5(plain).digest()
+        reader: Any = Mock(read=lambda _, offset, length: pieces(sealed[offset : offset + length]))
+        blobs = (BlobRef(blob, len(sealed), "zfec", 4, 2, 1, 64),)
+        for offset, length in ((0, size), (size // 2 + 1, size // 3), (size - 1, 1)):
+            before = loop.steps
+            got = [bytes(chunk) async for chunk in unsealed(reader, blobs, sealing, offset, length)]
+            assert b"".join(got) == plain[offset : offset + length]
+            assert loop.steps - before >= length // BATCH - 1
+
+    run(main, size + piece)
