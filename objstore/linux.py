@@ -17,7 +17,7 @@ from objstore.model.buffers import address_of
 _libc = ctypes.CDLL(None, use_errno=True)
 
 HAS_MEMORY_FILES: Final = sys.platform == "linux" and hasattr(_libc, "memfd_create")
-READS_CACHED: Final = sys.platform == "linux" and hasattr(_libc, "preadv64v2")
+READS_CACHED: Final = hasattr(os, "RWF_NOWAIT") or hasattr(_libc, "preadv64v2")
 
 SEAL_SHRINK: Final = 2
 SEAL_WRITE: Final = 8

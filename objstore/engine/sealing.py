@@ -22,7 +22,7 @@ from objstore.model.manifest import BlobRef, skipped_to
 from objstore.model.sealed import Sealed
 from objstore.ports import Buffer, Random
 
-BATCH = 16 * CHUNK  # received and hashed at once; sealed or opened before others have their turn
+BATCH = 16 * CHUNK  # received and hashed at once; opened before others have their turn
 
 
 @dataclass(frozen=True, slots=True)

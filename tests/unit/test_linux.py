@@ -62,6 +62,8 @@ def test_what_is_cached_is_read_and_nothing_is_waited_for(
     is_left_out: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if is_left_out:
+        if not hasattr(linux._libc, "preadv64v2"):
+            pytest.skip("only the GNU C library is asked")
         monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
         monkeypatch.delattr(os, "preadv")  # it would take no flags
     place, far = memoryview(bytearray(b"......")), 5 << 30
