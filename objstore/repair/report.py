@@ -205,6 +205,7 @@ class Ledger:
         self._both: dict[Kind, _Episode] = {"repair": _Episode("repair"), "rebalance": _Episode("rebalance")}
         self._retries: dict[Kind, int] = {"repair": 0, "rebalance": 0}
         self._worked_at: dict[Kind, float] = {}
+        self._looked_ms = 0  # the last `progress`
 
     def take_over(self, last: Survey | None) -> None:
         if last is None:
@@ -252,6 +253,7 @@ class Ledger:
         works = bool(situation.in_work or situation.moving)
         self._follow(now_ms, "repair", situation, situation.debt, works=works and situation.kind == "repair")
         self._follow(now_ms, "rebalance", situation, situation.misplaced, works=bool(situation.in_work))
+        self._looked_ms = now_ms
         state, reason = judge(situation)
         kind = situation.kind
         episode = self._both[kind]
@@ -323,7 +325,7 @@ class Ledger:
         figures = self._figures(kind, situation)
         done, size, retries = episode.done(figures)
         if (episode.started_ms and done) or size:
-            started = episode.started_ms or now_ms
+            started = episode.started_ms or self._looked_ms or now_ms  # all of it may lie between two looks
             worked_s = round(episode.worked_s, 1)
             self.receipts.append(Receipt(started, now_ms, done, size, retries, kind, worked_s=worked_s))
             took = f"{(now_ms - started) / 1000:.0f} s"

@@ -134,6 +134,14 @@ def test_a_rebalance_is_an_episode_of_its_own_and_waits_out_a_repair() -> None:
     assert list(ledger.receipts)[1:] == [Receipt(1_000, 7_000, 8, 800, 0, "rebalance")]
 
 
+def test_a_repair_between_two_looks_began_with_the_first_and_did_not_take_no_time() -> None:
+    ledger = Ledger()
+    ledger.progress(1.0, 1_000, replace(QUIET, debt=3, waiting=3))
+    ledger.finished(1.2, "repair", 1500, 0.1, 300)
+    ledger.progress(1.5, 1_500, replace(QUIET, restored=3))
+    assert ledger.receipt == Receipt(1_000, 1_500, 3, 300, 0, "repair")
+
+
 def test_a_receipt_says_how_long_was_worked_and_not_waited() -> None:
     ledger = Ledger()
     hurt = replace(QUIET, debt=2, left=left(2, 200), in_work=1)
