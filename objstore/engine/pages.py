@@ -9,7 +9,7 @@ that tells it, only the majority that vouches. Where the bucket holds still, tha
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from enum import Enum
 from typing import NamedTuple, TypeAlias
 
@@ -24,7 +24,7 @@ from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import Space
 from objstore.placement.topology import MetaView
-from objstore.register.quorum import QuorumTracker, Sets, majority_of, members
+from objstore.register.quorum import is_quorum, majority_of, members
 from objstore.register.scan import FLAT, Rollup, after, agreed, vouches
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, Reply
 
@@ -235,7 +235,7 @@ class _Asking:
             if page is not known:
                 self.read[partition] = page
             self.agreed[partition] = _joined(known, page) if known and partition in self._short else page
-        elif self._patient or not _is_majority(sets, pages):
+        elif self._patient or not is_quorum(sets, pages):
             return
         self._open.discard(partition)
 
@@ -247,13 +247,6 @@ def _joined(page: Page, rest: Page) -> Page:
 def _check(tasks: set[asyncio.Task[None]]) -> None:
     for task in tasks:
         task.result()
-
-
-def _is_majority(sets: Sets, nodes: Iterable[NodeId]) -> bool:
-    tracker = QuorumTracker(sets)
-    for node in nodes:
-        tracker.success(node)
-    return tracker.met
 
 
 def first_asks(

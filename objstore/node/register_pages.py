@@ -6,9 +6,11 @@ only promised appear to those who ask for promises, and nowhere else: nobody acc
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import compress
+from itertools import accumulate, compress
+from operator import add
 from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
@@ -82,6 +84,12 @@ def scan_page(kv: Scans, values: KV, request: RegScan) -> RegScanned:
     """`values`: where states that are asked for and long are read."""
     kind = rows.place_of(request.partition, request.bucket + bytes((request.space,)))
     end = kind + request.end if request.end else successor(kind)
+    if not request.with_state:  # as lists ask where something is being written: column by column
+        places, found, shown = rows.written(kv, kind + request.start, end, limit=request.limit + 1)
+        sizes = [*accumulate(map(add, map(len, places), map(len, shown)))]
+        count = max(1, min(request.limit, bisect_right(sizes, limits.SCAN_BYTES_MAX)))
+        told = [place[len(kind) :] for place in places[:count]]
+        return RegScanned(told, b"".join(found[:count]), shown[:count], [], len(places) > count)
     names: list[bytes] = []
     ballots = bytearray()
     listings: list[bytes] = []
@@ -91,19 +99,16 @@ def scan_page(kv: Scans, values: KV, request: RegScan) -> RegScanned:
     for row in rows.ordered(kv, kind + request.start, end, page=page):
         if not row.is_written:
             continue
-        weight = len(row.place) + len(row.listing) + (row.state_length if request.with_state else 0)
+        weight = len(row.place) + len(row.listing) + row.state_length
         if names and (len(names) == request.limit or size + weight > limits.SCAN_BYTES_MAX):
             return RegScanned(names, bytes(ballots), listings, states, True)
-        accepted, listing = row.accepted, row.listing
-        if request.with_state:
-            held = rows.complete(values, row, None)
-            if held.acceptor.accepted == NONE:
-                continue  # dropped since
-            accepted, listing = held.acceptor.accepted, held.listing
-            states.append(held.state)
+        held = rows.complete(values, row, None)
+        if held.acceptor.accepted == NONE:
+            continue  # dropped since
         names.append(row.place[len(kind) :])
-        ballots += accepted
-        listings.append(listing)
+        ballots += held.acceptor.accepted
+        listings.append(held.listing)
+        states.append(held.state)
         size += weight
     return RegScanned(names, bytes(ballots), listings, states, False)
 

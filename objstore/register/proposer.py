@@ -24,7 +24,7 @@ from objstore.model.errors import Conflict, NotFound
 from objstore.model.ids import NodeId
 from objstore.model.records import ABSENT, Register, Value, encode
 from objstore.register.change import Decision
-from objstore.register.quorum import QuorumTracker, majority_first, members
+from objstore.register.quorum import QuorumTracker, is_quorum, majority_first, members
 from objstore.wire.messages import (
     RegAccept,
     RegAccepted,
@@ -275,12 +275,7 @@ class ReadRound(_Round):
 
     def _is_majority(self, holders: Sequence[NodeId]) -> bool:
         """Of those who have answered, who are one."""
-        if len(holders) == len(self._replies):
-            return True
-        agreed = QuorumTracker(self.target.sets)
-        for node in holders:
-            agreed.success(node)
-        return agreed.met
+        return len(holders) == len(self._replies) or is_quorum(self.target.sets, holders)
 
 
 class WriteRound(_Round):

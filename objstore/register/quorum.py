@@ -24,6 +24,11 @@ def has_majority(acceptors: Collection[NodeId], nodes: Collection[NodeId]) -> bo
     return sum(node in nodes for node in acceptors) > len(acceptors) // 2
 
 
+def is_quorum(sets: Sets, nodes: Collection[NodeId]) -> bool:
+    """A majority of every set."""
+    return all([has_majority(acceptors, nodes) for acceptors in sets])
+
+
 class _Votes(NamedTuple):
     """Acceptors as bits: a set of them is a number."""
 

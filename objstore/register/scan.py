@@ -12,13 +12,15 @@ from __future__ import annotations
 
 import hashlib
 import struct
+from bisect import bisect_left
 from collections.abc import Collection, Mapping, Sequence
+from operator import itemgetter
 from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
 from objstore.model.ids import NodeId
-from objstore.register.quorum import QuorumTracker, Sets
+from objstore.register.quorum import Sets, is_quorum
 from objstore.wire.messages import Page, RegScanned
 
 
@@ -68,7 +70,7 @@ def agreed(sets: Sets, pages: Mapping[NodeId, Page], told: Collection[NodeId]) -
     """The page of one of those who told theirs for which a majority of every set vouches, or None."""
     for teller in told:
         same = {node for node, page in pages.items() if vouches(page, pages[teller])}
-        if all([len(same.intersection(one)) > len(one) // 2 for one in sets]):
+        if is_quorum(sets, same):
             return pages[teller]
     return None
 
@@ -86,29 +88,27 @@ def merge(sets: Sets, pages: Mapping[NodeId, RegScanned]) -> Merged:
     for page in pages.values():
         if bound := after(page):
             until = min(until, bound) if until else bound
-    reports: dict[bytes, list[tuple[bytes, NodeId, bytes]]] = {}
-    for node, page in pages.items():
-        ballots = page.ballots
-        for i, name in enumerate(page.names):
-            if not until or name < until:
-                reports.setdefault(name, []).append((ballots[16 * i : 16 * i + 16], node, page.listings[i]))
-    majority_of_one = len(sets) == 1 and len(pages) == len(sets[0]) // 2 + 1
-    out: list[tuple[bytes, bytes | None]] = []
-    for name in sorted(reports):
-        rows = reports[name]
-        if majority_of_one:  # the common case: exactly a majority answered, so all must agree
-            ballot = rows[0][0]
-            agreed = len(rows) == len(pages) and all(row[0] == ballot for row in rows)
-            out.append((name, rows[0][2] if agreed else None))
-        else:
-            out.append((name, _settled(sets, rows)))
-    return Merged(out, until)
+    ballots = {node: _ballots_below(page, until) for node, page in pages.items()}
+    node, page = next(iter(pages.items()))
+    listings: dict[bytes, bytes | None] = dict(zip(ballots[node], page.listings, strict=False))
+    differing = {name for theirs in ballots.values() for name, _ in theirs.items() ^ ballots[node].items()}
+    for name in differing:
+        listings[name] = _settled(sets, name, pages, ballots)
+    return Merged(sorted(listings.items()), until)
 
 
-def _settled(sets: Sets, rows: Sequence[tuple[bytes, NodeId, bytes]]) -> bytes | None:
-    top = max(row[0] for row in rows)
-    tracker = QuorumTracker(sets)
-    for ballot, node, _ in rows:
-        if ballot == top:
-            tracker.success(node)
-    return next(row[2] for row in rows if row[0] == top) if tracker.met else None
+def _ballots_below(page: RegScanned, until: bytes) -> dict[bytes, bytes]:
+    """By name, in their order."""
+    names = page.names[: bisect_left(page.names, until)] if until else page.names
+    return dict(zip(names, map(itemgetter(0), struct.iter_unpack("16s", page.ballots)), strict=False))
+
+
+def _settled(
+    sets: Sets, name: bytes, pages: Mapping[NodeId, RegScanned], ballots: Mapping[NodeId, Mapping[bytes, bytes]]
+) -> bytes | None:
+    top = max([theirs.get(name, b"") for theirs in ballots.values()])
+    holders = {node for node, theirs in ballots.items() if theirs.get(name) == top}
+    if not is_quorum(sets, holders):
+        return None
+    page = pages[min(holders)]
+    return page.listings[bisect_left(page.names, name)]

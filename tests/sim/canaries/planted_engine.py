@@ -166,8 +166,8 @@ CANARIES = (
         SCAN,
         (
             Edit(
-                "agreed = len(rows) == len(pages) and all(row[0] == ballot for row in rows)",
-                "agreed = len(rows) == len(pages)",
+                "for name, _ in theirs.items() ^ ballots[node].items()",
+                "for name in theirs.keys() ^ ballots[node].keys()",
             ),
         ),
         "ambush lists",
