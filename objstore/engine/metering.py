@@ -52,17 +52,17 @@ class Metered:
         self.peek, self.recall, self.admission = registers.peek, registers.recall, registers.admission
 
     def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
+        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
     ) -> Awaitable[bytes]:
         counts = self._quotas.has_ledger(key.bucket) and key.space in (Space.OBJECT, Space.PART)
-        return (self._counted if counts else self._registers.change)(key, change, op=op, born=born, above=above)
+        return (self._counted if counts else self._registers.change)(key, change, op=op, born=born)
 
     async def _counted(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
+        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
     ) -> bytes:
         ledger = await self._quotas.ledger(key.bucket)
         if ledger is None:
-            return await self._registers.change(key, change, op=op, born=born, above=above)
+            return await self._registers.change(key, change, op=op, born=born)
         more = NOTHING
 
         def watched(body: bytes) -> Outcome:
@@ -73,7 +73,7 @@ class Metered:
             return outcome
 
         with self._quotas.deciding(ledger) as admit:
-            result = await self._registers.change(key, watched, op=op, born=born, above=above)
+            result = await self._registers.change(key, watched, op=op, born=born)
         self._quotas.spend(ledger, more)
         return result
 

@@ -52,7 +52,7 @@ class Changing(Protocol):
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value: ...
 
     async def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
+        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
     ) -> bytes: ...
 
 
@@ -66,7 +66,7 @@ def object_key(bucket: BucketId, key: bytes) -> RegisterKey:
 async def settle(registers: Changing, key: RegisterKey, leaving: Leaving, now_ms: int) -> None:
     """Done, if it has arrived; refused for ever, if not."""
     target = object_key(key.bucket, leaving.to)
-    if await registers.change(target, _decided(leaving.id), above=floor_above(leaving.id)) == _MADE:
+    if await registers.change(target, _decided(leaving.id)) == _MADE:
         await finish(registers, key, leaving, now_ms)
     else:
         await registers.change(key, _staying(leaving.id))
@@ -109,7 +109,7 @@ async def take_back(registers: Changing, home: RegisterKey, lent: Lent, now_ms: 
     target = object_key(home.bucket, lent.to)
     if lent.blobs and await _unnamed(registers, target, lent):
         if not lent.made:
-            await registers.change(target, _decided(lent.id), above=floor_above(lent.id))
+            await registers.change(target, _decided(lent.id))
         back = await _unnamed(registers, target, lent)
         if back:
             await registers.change(home, _returning(lent.id, back, now_ms))
@@ -183,13 +183,13 @@ class ObjectKeys:
         self._clock = clock
 
     async def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
+        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
     ) -> bytes:
         """Of a change that raises StillLeaving: again, once that is settled."""
         deadline = self._clock.monotonic() + limits.OPERATION_TIMEOUT_S
         while True:
             try:
-                return await self._registers.change(key, change, op=op, born=born, above=above)
+                return await self._registers.change(key, change, op=op, born=born)
             except StillLeaving as found:
                 if self._clock.monotonic() >= deadline:
                     raise Unavailable(f"the object {key.name!r} is renamed again and again; try later") from None

@@ -175,19 +175,19 @@ class Registers:
         await self._write(key, _again, self._clock.monotonic() + limits.OPERATION_TIMEOUT_S)
 
     async def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
+        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
     ) -> bytes:
         """Apply `change` exactly once; returns its result. `op`: 16 bytes, the same for all retries.
 
         born: when the oldest id was made that the change names (ballot time); GivenUp if garbage collection has
-        given such ids up here. above: it is remembered as of a later time than this, also by a floor.
+        given such ids up here.
 
         Raises what `change` raised (at a chosen value), InsufficientStorage when the replicas are full, or
         QuorumLost: then it may or may not have happened. (So it may after an InsufficientStorage that says so.)
         """
         op = op or self._random.bytes(16)
-        if above or born:
-            self._ballots.go_beyond(max(above, born or 0))
+        if born:
+            self._ballots.go_beyond(born)
         done = await self._write(
             key,
             lambda value, ballot, first_accept: apply(value, change, op, ballot, first_accept, born),

@@ -7,7 +7,8 @@ was pruned, and an operation whose first accept was sent at or below it no longe
 
 An operation may name things with ids of their own (fragments on disks), which garbage collection gives up when nobody
 names them for long. `ids_floor` is how it makes sure that nobody will: operations with ids born at or below it are
-refused, for ever (INV-7). A register that was forgotten refuses whatever was born before that.
+refused, for ever (INV-7). A register that was forgotten refuses what was born WRITE_TIME_MAX_MS before its floor: so a
+long upload outlasts the forgetting of other keys, and only a register that has given ids up must wait as long to go.
 """
 
 from __future__ import annotations
@@ -90,7 +91,6 @@ def apply(
     if outcome.body is None:
         return Decision(None, outcome.result)
     ops, floor = _pruned(register, OpRecord(op, time, outcome.result))
-    assert outcome.ids_floor < time, "forgetting the register must cover it"
     body = outcome.stamped(ballot.pack()) if outcome.stamped is not None else outcome.body
     state = encode(Register(body, ops, floor, max(ids_floor, outcome.ids_floor)))
     new = Value(outcome.listing, state, outcome.data or b"")
@@ -99,7 +99,15 @@ def apply(
 
 def _ids_floor(register: Register) -> int:
     """A written register remembers an operation at least: without one it was forgotten, up to `ops_floor`."""
-    return register.ids_floor if register.ops else max(register.ids_floor, register.ops_floor)
+    if register.ops:
+        return register.ids_floor
+    return max(register.ids_floor, register.ops_floor - (limits.WRITE_TIME_MAX_MS << 16))
+
+
+def floor_needed(register: Register) -> int:
+    """The ballot time that a floor must reach before it stands for all that the register remembers and refuses."""
+    newest = register.ops[-1].ballot_time if register.ops else 0
+    return max(newest, register.ids_floor + (limits.WRITE_TIME_MAX_MS << 16)) if register.ids_floor else newest
 
 
 def _pruned(register: Register, newest: OpRecord) -> tuple[tuple[OpRecord, ...], int]:

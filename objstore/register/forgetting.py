@@ -13,10 +13,12 @@ import msgspec
 
 from objstore.model.clock import ZERO, Ballot
 from objstore.model.records import Register
+from objstore.register.change import floor_needed
 
 _ZERO = ZERO.pack()
 _NEVER = (_ZERO, _ZERO)
 _LAST = (1 << 64) - 1
+WORTH = 4  # tombstones that must go for each register that the floor passes while an owner lacks it
 
 
 class Look(NamedTuple):
@@ -45,11 +47,10 @@ class Tombstone(msgspec.Struct, frozen=True, gc=False):
 
 def tombstone(ballot: bytes, register: Register) -> Tombstone | None:
     """What was accepted under `ballot`, if its body is empty. It may remember an operation that is younger than that,
-    and whoever wrote it may go on under the next numbers (INV-28)."""
+    or refuse ids (INV-7), and whoever wrote it may go on under the next numbers (INV-28)."""
     if register.body:
         return None
-    newest = register.ops[-1].ballot_time if register.ops else 0
-    return Tombstone(ballot, Ballot(max(Ballot.unpack(ballot).time, newest), _LAST).pack())
+    return Tombstone(ballot, Ballot(max(Ballot.unpack(ballot).time, floor_needed(register)), _LAST).pack())
 
 
 _NONE = Tombstone(_ZERO, _ZERO)
@@ -63,14 +64,16 @@ class Forgetting(NamedTuple):
 class Candidates:
     """looks: of all owners of the partition. tombstones: those that are known, by key.
 
-    Ballots from `before` on are left alone. So is whatever would put the floor above a register that some owner lacks:
-    the accept that brings it there would be refused. (Neither is needed for safety.)
+    Ballots from `before` on are left alone. So is whatever would put the floor above registers that some owner lacks,
+    which would have to be written anew; unless they are few, as those are that were being made during the looks: their
+    ballots may be as old as a reservation (INV-27). (None of this is needed for safety.)
     """
 
     def __init__(self, looks: Sequence[Look], tombstones: Mapping[bytes, Tombstone], *, before: bytes) -> None:
         self._looks = looks
         self._tombstones = tombstones
-        self._bound = before
+        self._before = before
+        self._lacking: list[bytes] = []  # their ballots
         self._found: list[tuple[bytes, bytes, bytes]] = []  # the floor that it needs, key, ballot
 
     def weigh(self, keys: Iterable[bytes]) -> None:
@@ -85,10 +88,13 @@ class Candidates:
             if dead.ballot == top and alike:
                 if any([key in look.ballots for look in looks]):
                     self._found.append((max(dead.floor, promised), key, top))
-            elif min(accepted) != top:
-                self._bound = min(self._bound, top)
+            elif min(accepted) == _ZERO != top and top < self._before:
+                self._lacking.append(top)
 
     def chosen(self) -> Forgetting | None:
         """In the order in which they were weighed."""
-        chosen = [one for one in self._found if one[0] < self._bound]
+        chosen = [one for one in self._found if one[0] < self._before]
+        if len(chosen) < WORTH * len(self._lacking):
+            bound = min(self._lacking)
+            chosen = [one for one in chosen if one[0] < bound]
         return Forgetting(max(chosen)[0], [(key, top) for _, key, top in chosen]) if chosen else None

@@ -296,7 +296,7 @@ class Garbage:
             chosen = await self._endings.chosen_of(bucket, header.key, upload)
             return chosen is not None and blob not in chosen
         key = RegisterKey(bucket, Space.OBJECT, header.key)
-        return await self._registers.change(key, _give_up(blob), above=floor_above(blob)) == b"dead"
+        return await self._registers.change(key, _give_up(blob)) == b"dead"
 
 
 def _without(gone: Collection[BlobId], settled: frozenset[Attempt]) -> Change:

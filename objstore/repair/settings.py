@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from objstore.lifecycle.settings import LifecycleSettings
 from objstore.model.cluster import ErasureCode
-from objstore.model.limits import PARTITION_BITS
+from objstore.model.limits import PARTITION_BITS, WRITE_TIME_MAX_MS
 from objstore.model.survey import Budget
 
 
@@ -29,9 +29,9 @@ class RepairSettings:
     jobs_per_node: int = 3  # ... that write to one node
     # deletion
     garbage_delay_s: float = 60.0  # from the moment a blob is retired to the deletion of its fragments
-    orphan_age_s: float = 86_400.0  # fragments that nothing ever referred to
+    orphan_age_s: float = WRITE_TIME_MAX_MS / 1000  # fragments that nothing ever referred to
     orphan_round_s: float = 600.0  # between two looks for them, and for what is left of uploads and buckets
     upload_age_s: float = 86_400.0  # how long an upload that has ended, or a deleted bucket, is remembered
-    tombstone_age_s: float = 86_400.0  # until the register of a deleted key is forgotten, and older writes refused
+    tombstone_age_s: float = 900.0  # until a deleted key is forgotten; sooner where they are many (tombstones.py)
     lifecycle: LifecycleSettings = field(default_factory=LifecycleSettings)
     deletions_per_hour: int = 1_000_000  # fragments of orphans; a circuit breaker, not a pace

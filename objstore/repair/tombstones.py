@@ -6,7 +6,8 @@ partition and refuses older layouts, durably; only when all have done so is any 
 tells why it is safe. A pass that breaks off leaves nothing wrong: what is held by some and forgotten by others is
 forgotten by all in a later round.
 
-How old a tombstone must be is a matter of pace alone: a floor refuses the ballots of writers that are slower.
+How old a tombstone must be is a matter of pace alone. A floor ends older reservations, and refuses gateways whose
+clocks lag as much. But each list has to pass the tombstones, which also take memory here: so many go soon.
 """
 
 from __future__ import annotations
@@ -34,6 +35,8 @@ log = logging.getLogger(__name__)
 PARTITIONS_MAX = 8  # looked at in one round, or one that is large
 AGAIN_S = 60.0  # until a partition is looked at again,
 REGISTERS_PER_S = 25  # ... or as long as this takes for its other registers: a look reads all of them on every owner
+MANY = 1024  # tombstones of a partition; they go when a repeat of their operation is no longer owed its result
+AT_ONCE = 256  # of one message: they hold the event loop of a node for 10 ms
 
 
 class Tombstones:
@@ -54,17 +57,19 @@ class Tombstones:
                 continue
             if looked == PARTITIONS_MAX or registers > LARGE or not may_act():
                 return
-            wait_s = self._age_s - self._oldest_age_s(tombstones.values())
+            age_s = min(self._age_s, limits.OPS_KEPT_MS / 1000) if len(tombstones) >= MANY else self._age_s
+            soon_s = min(AGAIN_S, age_s)
+            wait_s = min(soon_s, age_s - self._oldest_age_s(tombstones.values()))  # others may come, and go sooner
             if wait_s <= 0:
                 view, count = topology.meta_view(partition), len(self._inventory.records[partition])
-                looked, registers, wait_s = looked + 1, registers + count, min(AGAIN_S, self._age_s)
-                try:
-                    if len(view.sets) == 1:
-                        others, young = count - len(tombstones), len(tombstones)
-                        young -= await self._collect(view, partition, dict(tombstones))
-                        wait_s = max(wait_s, others / REGISTERS_PER_S, min(young / REGISTERS_PER_S, self._age_s))
-                except ObjstoreError as error:
-                    log.info("deleted keys of partition %d are kept for now: %s", partition, error)
+                looked, registers, wait_s = looked + 1, registers + count, soon_s
+                if len(view.sets) == 1:
+                    others, left = count - len(tombstones), len(tombstones)
+                    try:
+                        left -= await self._collect(view, partition, dict(tombstones), age_s)
+                    except ObjstoreError as error:  # the owners that answered were read all the same
+                        log.info("deleted keys of partition %d are kept for now: %s", partition, error)
+                    wait_s = max(wait_s, others / REGISTERS_PER_S, min(left / REGISTERS_PER_S, age_s))
             self._due[partition] = now + wait_s
 
     def _due_at(self, entry: tuple[int, object]) -> float:
@@ -74,21 +79,23 @@ class Tombstones:
         oldest = min(one.floor for one in tombstones)
         return (self._clock.wall_ms() - (Ballot.unpack(oldest).time >> 16)) / 1000
 
-    async def _collect(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone]) -> int:
+    async def _collect(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone], age_s: float) -> int:
         """Returns how many. One look serves for all: what every owner held alike none has in an older state later."""
         owners = view.sets[0]
-        found = await self._plan(view, partition, tombstones)
+        found = await self._plan(view, partition, tombstones, age_s)
         if found is None:
             return 0
         await self._tell(owners, RegForget(partition, view.tag, found.floor))
-        for first in range(0, len(found.registers), limits.SCAN_RECORDS_MAX):
-            page = found.registers[first : first + limits.SCAN_RECORDS_MAX]
+        for first in range(0, len(found.registers), AT_ONCE):
+            page = found.registers[first : first + AT_ONCE]
             keys, ballots = [key for key, _ in page], b"".join(ballot for _, ballot in page)
             await self._tell(owners, RegForget(partition, view.tag, found.floor, keys, ballots))
         self.forgotten += len(found.registers)
         return len(found.registers)
 
-    async def _plan(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone]) -> Forgetting | None:
+    async def _plan(
+        self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone], age_s: float
+    ) -> Forgetting | None:
         looks = []
         for node in view.sets[0]:
             look = await look_at(self._calls, node, partition)
@@ -98,7 +105,7 @@ class Tombstones:
         keys = await differing([look.ballots for look in looks]) | tombstones.keys()  # others are alive on all owners
         async for some in in_turns(looks[0].ballots.items()):
             keys.update([key for key, (accepted, _) in some if accepted == NONE])
-        horizon_ms = max(0, self._clock.wall_ms() - int(self._age_s * 1000))
+        horizon_ms = max(0, self._clock.wall_ms() - int(age_s * 1000))
         candidates = Candidates(looks, tombstones, before=Ballot(horizon_ms << 16, 0).pack())
         async for some_keys in in_turns(sorted(keys)):
             candidates.weigh(some_keys)

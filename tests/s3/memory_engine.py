@@ -83,10 +83,10 @@ class MemoryRegisters:
         return self.values.get(key, ABSENT)
 
     async def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
+        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
     ) -> bytes:
         await asyncio.sleep(0)
-        self._ballots.observe(Ballot(max(above, born or 0), 0))
+        self._ballots.observe(Ballot(born or 0, 0))
         old = self.values.get(key, ABSENT)
         ballot = self._ballots.next(self._clock.wall_ms())
         decision = apply(old, change, op or os.urandom(16), ballot, None, born)

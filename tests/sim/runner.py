@@ -6,9 +6,11 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from unittest.mock import patch
 
 from objstore.engine import reserving, scattering
 from objstore.model import limits
+from objstore.model.limits import KIB
 from tests.sim import buckets, checks, uploads
 from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
@@ -130,17 +132,12 @@ async def _account(cluster: SimCluster, work: Workload, faults: Faults, versions
 
 @contextlib.contextmanager
 def small_sizes() -> Iterator[None]:
-    """Everything a good deal smaller, so that small bodies have many segments, stripes, streams and parts, and that
-    partitions are reserved for a few keys."""
-    before = limits.INLINE_SIZE_MAX, limits.CELL_SIZE, limits.SEGMENT_SIZE, limits.PART_SIZE_MIN
-    kept, one_shot, creations = limits.INLINE_KEPT_MAX, scattering.ONE_SHOT_BYTES_MAX, reserving.CREATIONS
-    limits.INLINE_SIZE_MAX, limits.CELL_SIZE = 4 * limits.KIB, 8 * limits.KIB
-    limits.INLINE_KEPT_MAX = 6 * limits.KIB
-    limits.SEGMENT_SIZE, limits.PART_SIZE_MIN = 64 * limits.KIB, 50_000
-    scattering.ONE_SHOT_BYTES_MAX = 14 * limits.KIB
-    reserving.CREATIONS = 1
-    try:
+    """Everything a good deal smaller, so that small bodies have many segments, stripes, streams and parts, that
+    partitions are reserved for a few keys, and that registers which have given something up are forgotten too."""
+    with (
+        patch.multiple(limits, INLINE_SIZE_MAX=4 * KIB, INLINE_KEPT_MAX=6 * KIB, CELL_SIZE=8 * KIB),
+        patch.multiple(limits, SEGMENT_SIZE=64 * KIB, PART_SIZE_MIN=50_000, WRITE_TIME_MAX_MS=3000),
+        patch.object(scattering, "ONE_SHOT_BYTES_MAX", 14 * KIB),
+        patch.object(reserving, "CREATIONS", 1),
+    ):
         yield
-    finally:
-        limits.INLINE_SIZE_MAX, limits.CELL_SIZE, limits.SEGMENT_SIZE, limits.PART_SIZE_MIN = before
-        limits.INLINE_KEPT_MAX, scattering.ONE_SHOT_BYTES_MAX, reserving.CREATIONS = kept, one_shot, creations

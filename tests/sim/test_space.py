@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from objstore.engine.engine import Engine
+from objstore.model import limits
 from objstore.model.errors import NoSuchUpload, ObjstoreError
 from objstore.model.manifest import FragmentId
 from objstore.wire.messages import FragList, FragListed
@@ -170,6 +171,9 @@ async def scenario(seed: int) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", first_of(1, range(5)))
-def test_what_stays_is_what_live_objects_need_and_in_the_end_nothing(seed: int) -> None:
+def test_what_stays_is_what_live_objects_need_and_in_the_end_nothing(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "WRITE_TIME_MAX_MS", round(1000 * SECONDS["orphan_age_s"]))
     wrong, _ = run(lambda: scenario(seed), seed)
     assert not wrong

@@ -230,10 +230,16 @@ async def _debts(cluster: SimCluster, keeper: Keeper) -> list[str]:
 
 def slow_put(seed: int) -> list[str]:
     """A body that comes more slowly than orphans are waited for: refused in the end, or kept; never lost. One that
-    comes a little faster than that is no orphan and must not be refused."""
+    comes a little faster than that is no orphan and must not be refused, though its key is deleted and forgotten
+    meanwhile."""
+
+    async def come_and_go(engine: Engine, key: str) -> None:
+        await asyncio.sleep(1)
+        await put(engine, "b", key, b"brief")
+        await engine.delete_object("b", key)
 
     async def main() -> list[str]:
-        async with SimCluster(seed, nodes=6, repairer_count=1) as cluster:
+        async with SimCluster(seed, nodes=6, repairer_count=1, repair={"tombstone_age_s": 2.0}) as cluster:
             random = cluster.random
             one, two = cluster.engines
             await one.create_bucket("b")
@@ -244,7 +250,7 @@ def slow_put(seed: int) -> list[str]:
                 ("late", random.uniform(80, 140), False),
             ):
                 try:
-                    await put(one, "b", key, body, pieces=4, pause_s=seconds / 3)
+                    await asyncio.gather(put(one, "b", key, body, pieces=4, pause_s=seconds / 3), come_and_go(two, key))
                 except (Conflict, NotFound) as error:
                     if must:
                         wrong.append(f"a body that took {seconds:.0f} s was refused: {error}")

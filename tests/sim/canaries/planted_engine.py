@@ -115,6 +115,22 @@ CANARIES = (
         limit=5,
     ),
     Canary(
+        "what was given up is forgotten",
+        CHANGE,
+        (Edit(" if register.ids_floor else newest", " if False else newest"),),
+        "ambush slow_put",
+        "INV-7: a register goes under a floor that does not refuse the ids which it has given up",
+        limit=5,
+    ),
+    Canary(
+        "floors refuse long uploads",
+        CHANGE,
+        (Edit("register.ops_floor - (limits.WRITE_TIME_MAX_MS << 16)", "register.ops_floor"),),
+        "ambush slow_put",
+        "an upload is refused because a key of its partition was deleted and forgotten while it ran",
+        limit=5,
+    ),
+    Canary(
         "bucket deleted without a second look",
         BUCKETS,
         (Edit("if state.deleting != token:", "if not state.deleting and not token:"),),

@@ -67,12 +67,12 @@ class DistantRegisters:
         return value
 
     async def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None, above: int = 0
+        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
     ) -> bytes:
         await self._call()
         self._perhaps_lost()
         try:
-            return await self.near.change(key, change, op=op, born=born, above=above)
+            return await self.near.change(key, change, op=op, born=born)
         finally:
             await self.pause()
             self._perhaps_lost()

@@ -215,9 +215,7 @@ def test_only_what_an_append_brings_can_be_too_old() -> None:
         await append(engine, (await look(engine))[0], b"b" * 10_000)
         base, _ = await look(engine)
         floor = max(floor_above(blob.id) for blob in base.blobs)
-        await engine.registers.change(
-            await key(engine), lambda body: beside(state_of(body), ids_floor=floor), above=floor
-        )
+        await engine.registers.change(await key(engine), lambda body: beside(state_of(body), ids_floor=floor))
         await asyncio.sleep(0.002)  # ids are of milliseconds
         await append(engine, base, b"c" * 10)
         assert (await look(engine))[1] == b"a" * 50_000 + b"b" * 10_000 + b"c" * 10

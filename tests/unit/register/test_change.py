@@ -62,12 +62,13 @@ def test_ids_that_were_given_up_are_refused_for_ever_and_younger_ones_are_not() 
         value = apply(value, append, b"young%d" % round, Ballot(round, 1), None, 51).value
 
 
-def test_a_forgotten_register_refuses_the_ids_that_are_older_than_its_floor() -> None:
-    forgotten = Value(b"", encode(Register(b"", (), 40)), b"")
-    assert isinstance(apply(forgotten, append, b"old", Ballot(60, 1), None, 40).error, GivenUp)
-    written = apply(forgotten, append, b"young", Ballot(60, 1), None, 41).value
+def test_a_forgotten_register_refuses_the_ids_that_are_a_day_older_than_its_floor() -> None:
+    day = limits.WRITE_TIME_MAX_MS << 16
+    forgotten = Value(b"", encode(Register(b"", (), day + 40)), b"")
+    assert isinstance(apply(forgotten, append, b"old", Ballot(day + 60, 1), None, 40).error, GivenUp)
+    written = apply(forgotten, append, b"young", Ballot(day + 60, 1), None, 41).value
     assert written is not None
-    assert isinstance(apply(written, append, b"old", Ballot(70, 1), None, 40).error, GivenUp), "also later"
+    assert isinstance(apply(written, append, b"old", Ballot(day + 70, 1), None, 40).error, GivenUp), "also later"
 
 
 def test_pruned_operations_do_not_make_younger_ids_be_refused() -> None:

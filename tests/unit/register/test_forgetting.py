@@ -6,14 +6,16 @@ from collections.abc import Sequence
 
 import pytest
 
+from objstore.model import limits
 from objstore.model.clock import ZERO, Ballot
+from objstore.model.errors import GivenUp
 from objstore.model.ids import NodeId
 from objstore.model.records import ABSENT, OpRecord, Register, Value, decode, encode
 from objstore.register import acceptor
 from objstore.register.acceptor import EMPTY, AcceptorState
 from objstore.register.change import Decision, Outcome, apply, body_of
 from objstore.register.forgetting import Candidates, Forgetting, Look, Tombstone, tombstone
-from objstore.register.proposer import Done, ReadRound, Retry, Target, WriteRound
+from objstore.register.proposer import Done, ReadRound, Retry, Target, WriteRound, forgotten
 from objstore.wire.messages import RegAccept, RegAccepted, RegState
 
 A, B, C = map(NodeId, "abc")
@@ -95,7 +97,7 @@ def test_an_operation_that_may_have_been_forgotten_is_not_applied_again() -> Non
 
 def test_a_new_operation_begins_anew_and_remembers_the_floor() -> None:
     register = written(WriteRound(TARGET, at(30), lambda v: apply(v, put, OP, at(30), None), first=True), (10, 20))
-    assert register == Register(b"new", (OpRecord(OP, 30, b"done"),), 20, 20)
+    assert register == Register(b"new", (OpRecord(OP, 30, b"done"),), 20)
 
 
 @pytest.mark.parametrize("keep", [True, False])
@@ -210,6 +212,16 @@ def test_the_floor_stays_below_a_register_that_some_owner_lacks() -> None:
     assert found is not None and len(found.registers) == 2
 
 
+def test_a_few_writes_under_old_ballots_that_are_under_way_hold_up_nothing() -> None:
+    """A partition that is written all the time always has some."""
+    dead = {b"%d" % i: 10 + i for i in range(8)}
+    gone = {key: (time, time) for key, time in dead.items()}
+    first, last = look(gone | {b"hot": (1, 1)}), look(gone | {b"hot": (2, 2), b"new": (3, 3), b"newer": (3, 3)})
+    found = choose(first, last, last, dead=dead)
+    assert found is not None and len(found.registers) == 8
+    assert choose(first, last, look(gone | {b"a": (3, 3)}), dead=dead) is None, "too many for these"
+
+
 def test_what_is_young_by_ballot_or_promise_stays() -> None:
     looks = [look({b"old": (5, 5), b"young": (20, 20), b"wanted": (6, 21)})] * 3
     found = choose(*looks, dead={b"old": 5, b"young": 20, b"wanted": 6}, before=at(20).pack())
@@ -244,3 +256,11 @@ def test_the_floor_rises_to_what_a_tombstone_remembers() -> None:
     dead = {b"k": Tombstone(at(5).pack(), at(8).pack())}
     assert forgettable([same] * 3, dead, before=at(8).pack()) is None
     assert forgettable([same] * 3, dead, before=at(9).pack()) == Forgetting(at(8).pack(), [(b"k", at(5).pack())])
+
+
+def test_the_floor_of_a_tombstone_refuses_just_the_ids_that_it_has_given_up() -> None:
+    dead = tombstone(at(60).pack(), Register(b"", (OpRecord(OP, 60, b""),), 0, 50))
+    assert dead is not None
+    later = at(70 + (limits.WRITE_TIME_MAX_MS << 16))
+    assert isinstance(apply(forgotten(dead.floor), put, OP, later, None, 50).error, GivenUp)
+    assert apply(forgotten(dead.floor), put, OP, later, None, 51).value is not None

@@ -16,7 +16,7 @@ from objstore.ports import Buffer
 from objstore.register.change import Outcome, apply
 from objstore.register.forgetting import tombstone
 from objstore.register.proposer import Retry, Target, WriteRound
-from objstore.repair import comparing
+from objstore.repair import comparing, tombstones
 from objstore.repair.antientropy import AntiEntropy
 from objstore.repair.inventory import Inventory
 from objstore.repair.reading import look_at
@@ -55,6 +55,11 @@ def topology_of(world: World) -> Topology:
 
 def partition_of(world: World, key: RegisterKey) -> int:
     return topology_of(world).partition_of_register(key)
+
+
+def beside(world: World, key: RegisterKey) -> RegisterKey:
+    """Another key of its partition."""
+    return next(one for one in map(key_of, range(100, 999)) if partition_of(world, one) == partition_of(world, key))
 
 
 class Collector:
@@ -126,6 +131,7 @@ def test_one_look_at_each_owner_serves_for_all_of_a_partition(monkeypatch: pytes
     """A look reads all registers there: with one for each few thousand, a million deletes would take many millions."""
     monkeypatch.setattr(limits, "SCAN_RECORDS_MAX", 3)
     monkeypatch.setattr(comparing, "AT_ONCE", 5)
+    monkeypatch.setattr(tombstones, "AT_ONCE", 3)
 
     async def main() -> None:
         world = await deleted(keys=400)
@@ -140,6 +146,60 @@ def test_what_is_young_is_left_alone() -> None:
         assert await Collector(world, 1_000_000 + 59_000, age_s=60.0).collect() == 0
         assert not world.acceptors.floors and len(held(world)) == 12
         assert await Collector(world, 1_000_000 + 61_000, age_s=60.0).collect() == 4
+
+    run(main, 2)
+
+
+@pytest.mark.parametrize(("many", "seconds", "gone"), [(2, 59, 0), (2, 61, 2), (3, 899, 0), (3, 901, 2)])
+def test_they_go_after_a_minute_where_they_are_many(
+    many: int, seconds: int, gone: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tombstones, "MANY", many)
+
+    async def main() -> None:
+        world = await deleted(keys=1)
+        registers, other = world.registers(2), beside(world, key_of(0))
+        await append(registers, other, b"brief")
+        await take(registers, other)
+        assert await Collector(world, 1_000_000 + 1000 * seconds, age_s=900.0).collect() == gone
+
+    run(main, 2)
+
+
+def test_a_tombstone_that_has_given_ids_up_stays_for_a_day_and_holds_up_no_others() -> None:
+    async def main() -> None:
+        world = make_world("ABC", ["ABC"])
+        registers = world.registers(1)
+        await registers.change(key_of(0), lambda _: Outcome(b"", b"", ids_floor=1_000_000 << 16))
+        collector = Collector(world, 1_000_000 + 61_000, age_s=60.0)
+        assert await collector.collect() == 0
+        await append(registers, beside(world, key_of(0)), b"brief")
+        await take(registers, beside(world, key_of(0)))
+        collector.survey()
+        await asyncio.sleep(61)
+        await collector.tombstones.collect(topology_of(world), lambda: True)
+        assert held(world) == {(node, b"key0") for node in "ABC"}
+        assert await Collector(world, 1_000_000 + limits.WRITE_TIME_MAX_MS + 61_000, age_s=60.0).collect() == 1
+
+    run(main, 2)
+
+
+def test_a_look_that_fails_at_its_last_owner_is_not_repeated_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else all others would be read again and again for as long as a node is down."""
+    monkeypatch.setattr(tombstones, "REGISTERS_PER_S", 0.001)
+
+    async def main() -> None:
+        world = await deleted(keys=1)
+        await append(world.registers(1), beside(world, key_of(0)), b"live")
+        collector = Collector(world)
+        calls: list[NodeId] = []
+        world.acceptors.before_call = lambda node, request: calls.append(node)
+        world.acceptors.down = {C: None}
+        assert await collector.collect() == 0 and A in calls
+        calls.clear()
+        await asyncio.sleep(900)
+        await collector.tombstones.collect(topology_of(world), lambda: True)
+        assert not calls
 
     run(main, 2)
 
