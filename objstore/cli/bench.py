@@ -32,6 +32,7 @@ from objstore.bench.session import Ended, Happening, Progress, Session
 from objstore.cli.benchcluster import OwnCluster
 from objstore.cli.main import EXIT_INTERRUPTED
 from objstore.cli.progress import is_terminal
+from objstore.cli.values import duration
 from objstore.config.kinds import parse_size
 from objstore.local.folder import locate
 from objstore.model.errors import InvalidRequest
@@ -90,8 +91,9 @@ def _add_load_flags(part: argparse.ArgumentParser) -> None:
                       help=f"of {','.join(OPERATIONS)} (default: {_USUAL})")  # fmt: skip
     part.add_argument("--size", default="4KiB", metavar="LIST", help="of objects, such as 4KiB,1MiB (default: 4KiB)")
     part.add_argument("--concurrency", default="16", metavar="LIST", help="connections (default: 16)")
-    part.add_argument("--duration", type=float, default=10.0, metavar="S", help="of each phase (default: 10)")
-    part.add_argument("--warmup", type=float, default=2.0, metavar="S", help="before it, not counted (default: 2)")
+    part.add_argument("--duration", type=duration, default=10.0, metavar="TIME", help="of each phase (default: 10s)")
+    part.add_argument("--warmup", type=partial(duration, may_be_zero=True), default=2.0, metavar="TIME",
+                      help="before it, not counted (default: 2s)")  # fmt: skip
     part.add_argument("--range", default="0", metavar="SIZE", help="of range reads (default: an eighth)")
     part.add_argument("--processes", type=int, default=2, metavar="N", help="that make the load (default: 2)")
     part.add_argument("--objects", type=int, default=0, metavar="N",
@@ -251,8 +253,8 @@ def _phases(arguments: argparse.Namespace) -> list[Phase]:
         connections = [int(text) for text in arguments.concurrency.split(",")]
     except ValueError:
         raise InvalidRequest("--size and --range take sizes such as 4KiB, --concurrency takes numbers") from None
-    if min(connections) < 1 or arguments.processes < 1 or arguments.duration <= 0 or arguments.warmup < 0:
-        raise InvalidRequest("connections, processes and the duration must be above 0")
+    if min(connections) < 1 or arguments.processes < 1:
+        raise InvalidRequest("connections and processes must be above 0")
     if arguments.objects < 0 or arguments.rate < 0:
         raise InvalidRequest("--objects and --rate cannot be below 0")
     if any(range_size > size for size in sizes):

@@ -11,13 +11,13 @@ _UNITS_S = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
 _PART = re.compile(r"(\d+(?:\.\d+)?)(min|[smhd])")
 
 
-def duration(text: str) -> float:
-    """ "90s", "4h", "1h30m", "90" -> seconds."""
+def duration(text: str, *, may_be_zero: bool = False) -> float:
+    """ "90s", "4h", "1h30m", "90", "0.5" -> seconds."""
     plain = "".join(text.lower().split())
-    plain += "s" if plain.isdecimal() else ""
+    plain += "s" if plain.replace(".", "", 1).isdecimal() else ""
     parts = _PART.findall(plain)
     seconds = sum(float(number) * _UNITS_S[unit] for number, unit in parts)
-    if "".join(number + unit for number, unit in parts) != plain or seconds <= 0:
+    if "".join(number + unit for number, unit in parts) != plain or not (seconds or (parts and may_be_zero)):
         raise argparse.ArgumentTypeError(f'{text!r} is no duration: write one such as "90s", "30m", "4h" or "2d"')
     return seconds
 

@@ -211,7 +211,7 @@ def test_an_endpoint_that_refuses_is_said_so(url: str) -> None:
 @pytest.mark.long
 def test_the_command(url: str, tmp_path, capsys: pytest.CaptureFixture[str]) -> None:  # type: ignore[no-untyped-def]
     with_keys = url.replace("://", f"://{ACCESS_KEY}:{quote(SECRET_KEY, safe='')}@")
-    load = ["--operations", "put,get", "--size", "32KiB", "--concurrency", "2", "--duration", "0.3", "--warmup", "0",
+    load = ["--operations", "put,get", "--size", "32KiB", "--concurrency", "2", "--duration", "0.3s", "--warmup", "0",
             "--processes", "1"]  # fmt: skip
     path = tmp_path / "result.json"
     assert main(["bench", "run", with_keys, *load, "--verify", "--output", str(path)]) == 0

@@ -22,7 +22,7 @@ def lease(number: int, damaged: int = 0, **report: object) -> NodeLease:
     return msgspec.structs.replace(one, damaged=damaged, scrub=scrub)
 
 
-DURATIONS = {"90s": 90, "90": 90, "4h": 14400, "1h30m": 5400, "30 min": 1800, "2d": 172_800, "0.5h": 1800}
+DURATIONS = {"90s": 90, "90": 90, "0.5": 0.5, "4h": 14400, "1h30m": 5400, "30 min": 1800, "2d": 172_800, "0.5h": 1800}
 
 
 @pytest.mark.parametrize(("text", "seconds"), DURATIONS.items())
