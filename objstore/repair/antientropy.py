@@ -16,9 +16,9 @@ from objstore.engine.calls import Calls, in_parallel
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError, StaleEpoch
 from objstore.model.ids import NodeId
-from objstore.model.records import RegisterKey, Value
+from objstore.model.records import RegisterKey, register_of
 from objstore.placement.topology import Topology
-from objstore.register.change import body_of
+from objstore.register.forgetting import tombstone
 from objstore.repair.ports import Settle
 from objstore.repair.surveyor import Dispute
 from objstore.wire.messages import RegAccept, RegAccepted, RegRead, RegRefused, RegStale, RegState
@@ -77,8 +77,9 @@ class AntiEntropy:
         return isinstance(reply, RegRefused)
 
     async def _forgot(self, node: NodeId, accept: RegAccept) -> bool:
-        if accept.listing or body_of(Value(accept.listing, accept.state, b"")):
+        dead = None if accept.listing else tombstone(accept.ballot, register_of(accept.state))
+        if dead is None:
             return False
         request = RegRead(accept.partition, accept.tag, accept.key, with_data=False)
         held, _ = await self._calls.call(node, request, timeout_s=limits.RPC_TIMEOUT_S)
-        return isinstance(held, RegState) and not any(held.accepted) and held.floor >= accept.ballot
+        return isinstance(held, RegState) and not any(held.accepted) and held.floor >= dead.floor

@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 PARTITIONS_MAX = 8  # looked at in one round, or one that is large
 AGAIN_S = 60.0  # until a partition is looked at again,
-REGISTERS_PER_S = 25  # ... or as long as this takes for its other registers: a look reads all of them on every owner
+REGISTERS_PER_S = 25  # ... and as long as this takes for its other registers: a look reads all of them on every owner
 MANY = 1024  # tombstones of a partition; they go when a repeat of their operation is no longer owed its result
 AT_ONCE = 256  # of one message: they hold the event loop of a node for 10 ms
 
@@ -45,7 +45,8 @@ class Tombstones:
         self._clock = clock
         self._inventory = inventory
         self._age_s = age_s
-        self._due: dict[int, float] = {}  # partition -> when it is worth another look
+        self._due: dict[int, float] = {}  # partition -> when it is worth another look, were it small
+        self._broken_off: set[int] = set()  # partitions in which some owners may have forgotten what others have not
         self.forgotten = 0  # registers, ever
 
     async def collect(self, topology: Topology, may_act: Callable[[], bool]) -> None:
@@ -53,23 +54,26 @@ class Tombstones:
         now = self._clock.monotonic()
         looked = registers = 0
         for partition, tombstones in sorted(self._inventory.tombstones.items(), key=self._due_at):
-            if not tombstones or now < self._due.get(partition, now):
+            if not tombstones:
+                continue
+            count = len(self._inventory.records[partition])
+            if now < self._due.get(partition, -inf) + (count - len(tombstones)) / REGISTERS_PER_S:
                 continue
             if looked == PARTITIONS_MAX or registers > LARGE or not may_act():
                 return
-            age_s = min(self._age_s, limits.OPS_KEPT_MS / 1000) if len(tombstones) >= MANY else self._age_s
-            soon_s = min(AGAIN_S, age_s)
-            wait_s = min(soon_s, age_s - self._oldest_age_s(tombstones.values()))  # others may come, and go sooner
-            if wait_s <= 0:
-                view, count = topology.meta_view(partition), len(self._inventory.records[partition])
-                looked, registers, wait_s = looked + 1, registers + count, soon_s
-                if len(view.sets) == 1:
-                    others, left = count - len(tombstones), len(tombstones)
-                    try:
-                        left -= await self._collect(view, partition, dict(tombstones), age_s)
-                    except ObjstoreError as error:  # the owners that answered were read all the same
-                        log.info("deleted keys of partition %d are kept for now: %s", partition, error)
-                    wait_s = max(wait_s, others / REGISTERS_PER_S, min(left / REGISTERS_PER_S, age_s))
+            is_urgent = len(tombstones) >= MANY or partition in self._broken_off
+            age_s = min(self._age_s, limits.OPS_KEPT_MS / 1000) if is_urgent else self._age_s
+            young_s, wait_s = age_s - self._oldest_age_s(tombstones.values()), min(AGAIN_S, age_s)
+            view = topology.meta_view(partition)
+            if young_s > 0:
+                wait_s = min(wait_s, young_s)  # others may come, and go sooner
+            elif len(view.sets) == 1 and all(map(self._calls.is_up, view.sets[0])):
+                looked, registers, left = looked + 1, registers + count, len(tombstones)
+                try:
+                    left -= await self._collect(view, partition, dict(tombstones), age_s)
+                except ObjstoreError as error:
+                    log.info("deleted keys of partition %d are kept for now: %s", partition, error)
+                wait_s = max(wait_s, min(left / REGISTERS_PER_S, age_s))
             self._due[partition] = now + wait_s
 
     def _due_at(self, entry: tuple[int, object]) -> float:
@@ -84,12 +88,15 @@ class Tombstones:
         owners = view.sets[0]
         found = await self._plan(view, partition, tombstones, age_s)
         if found is None:
+            self._broken_off.discard(partition)
             return 0
+        self._broken_off.add(partition)
         await self._tell(owners, RegForget(partition, view.tag, found.floor))
         for first in range(0, len(found.registers), AT_ONCE):
             page = found.registers[first : first + AT_ONCE]
             keys, ballots = [key for key, _ in page], b"".join(ballot for _, ballot in page)
             await self._tell(owners, RegForget(partition, view.tag, found.floor, keys, ballots))
+        self._broken_off.remove(partition)
         self.forgotten += len(found.registers)
         return len(found.registers)
 

@@ -424,7 +424,7 @@ CANARIES = (
     Canary(
         "tombstone older than its memory",
         "objstore.register.forgetting",
-        (Edit("max(Ballot.unpack(ballot).time, newest)", "Ballot.unpack(ballot).time"),),
+        (Edit("max(Ballot.unpack(ballot).time, floor_needed(register))", "Ballot.unpack(ballot).time"),),
         "pytest tests/unit/register/test_forgetting.py",
         "INV-28: a tombstone is forgotten up to its own ballot, though it remembers younger operations",
     ),

@@ -92,6 +92,7 @@ CANARIES = (
         "tombstone by clock",
         TOMBSTONES,
         (
+            Edit(" and all(map(self._calls.is_up, view.sets[0]))", ""),
             Edit(
                 "        owners = view.sets[0]\n",
                 "        owners = [node for node in view.sets[0] if self._calls.is_up(node)]\n",

@@ -69,16 +69,18 @@ def test_every_partition_has_its_tombstones_forgotten_while_clients_go_on_deleti
         served: set[int] = set()
 
         class Instant(Tombstones):
-            async def _collect(self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone]) -> bool:
+            async def _collect(
+                self, view: MetaView, partition: int, tombstones: dict[bytes, Tombstone], age_s: float
+            ) -> int:
                 served.add(partition)
                 for key, one in tombstones.items():
-                    if self._oldest_age_s([one]) >= self._age_s:
+                    if self._oldest_age_s([one]) >= age_s:
                         inventory.set_record(partition, key, None)
-                return False
+                return 0
 
-        unused: Any = None
+        all_up: Any = SimpleNamespace(is_up=lambda node: True)
         at_rest: Any = SimpleNamespace(meta_view=lambda partition: MetaView(2, ((),)))
-        tombstones, partitions, made = Instant(unused, clock, inventory, 60.0), 1 << PARTITION_BITS, 0
+        tombstones, partitions, made = Instant(all_up, clock, inventory, 60.0), 1 << PARTITION_BITS, 0
         for second in range(1, 400):
             while made < second * partitions // 60:
                 ballot = Ballot(clock.wall_ms() << 16, 0).pack()

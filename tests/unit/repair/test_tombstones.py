@@ -87,8 +87,11 @@ class Collector:
 
     async def collect(self, topology: Topology | None = None) -> int:
         """One round over everything. How many registers are forgotten so far."""
-        self.survey()
         self.tombstones._due.clear()
+        return await self.if_due(topology)
+
+    async def if_due(self, topology: Topology | None = None) -> int:
+        self.survey()
         await self.tombstones.collect(topology or topology_of(self.world), lambda: True)
         return self.tombstones.forgotten
 
@@ -175,31 +178,57 @@ def test_a_tombstone_that_has_given_ids_up_stays_for_a_day_and_holds_up_no_other
         assert await collector.collect() == 0
         await append(registers, beside(world, key_of(0)), b"brief")
         await take(registers, beside(world, key_of(0)))
-        collector.survey()
         await asyncio.sleep(61)
-        await collector.tombstones.collect(topology_of(world), lambda: True)
+        await collector.if_due()
         assert held(world) == {(node, b"key0") for node in "ABC"}
         assert await Collector(world, 1_000_000 + limits.WRITE_TIME_MAX_MS + 61_000, age_s=60.0).collect() == 1
 
     run(main, 2)
 
 
-def test_a_look_that_fails_at_its_last_owner_is_not_repeated_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else all others would be read again and again for as long as a node is down."""
+def test_looks_are_as_rare_as_their_partition_is_large_now(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also after one that failed; and a bucket that was emptied since does not wait as if it were full."""
     monkeypatch.setattr(tombstones, "REGISTERS_PER_S", 0.001)
 
     async def main() -> None:
         world = await deleted(keys=1)
-        await append(world.registers(1), beside(world, key_of(0)), b"live")
+        registers, other = world.registers(2), beside(world, key_of(0))
+        await append(registers, other, b"live")
         collector = Collector(world)
-        calls: list[NodeId] = []
-        world.acceptors.before_call = lambda node, request: calls.append(node)
-        world.acceptors.down = {C: None}
-        assert await collector.collect() == 0 and A in calls
-        calls.clear()
+        stop_after(world, 0, C)
+        assert await collector.collect() == 0
+        world.acceptors.before_call, world.acceptors.down = lambda node, request: None, {}
         await asyncio.sleep(900)
-        await collector.tombstones.collect(topology_of(world), lambda: True)
-        assert not calls
+        assert await collector.if_due() == 0
+        await take(registers, other)
+        assert await collector.if_due() == 2
+
+    run(main, 2)
+
+
+def test_nobody_is_looked_at_while_an_owner_is_down() -> None:
+    """Garbage collection would wait behind each such look."""
+
+    async def main() -> None:
+        world, calls = await deleted(), []
+        world.acceptors.before_call, world.acceptors.down = lambda node, request: calls.append(node), {C: None}
+        assert await Collector(world).collect() == 0 and not calls
+
+    run(main, 2)
+
+
+def test_the_rest_of_many_does_not_wait_as_few_would(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replicas would differ for all that time."""
+
+    async def main() -> None:
+        world = await deleted(keys=1)
+        collector = Collector(world, 1_000_000 + 61_000, age_s=900.0)
+        stop_after(world, 1, C)
+        with monkeypatch.context() as patched:
+            patched.setattr(tombstones, "MANY", 1)
+            assert await collector.collect() == 0
+        world.acceptors.before_call, world.acceptors.down = lambda node, request: None, {}
+        assert await collector.collect() == 1
 
     run(main, 2)
 
@@ -330,6 +359,17 @@ def test_a_register_below_the_floor_of_who_lacks_it_is_written_anew(body: bytes)
             assert await heal(world, partition, Dispute(key, five.pack(), A, (C,))) == []
             world.acceptors.floors[C, partition] = Ballot(4, 7)
             assert await heal(world, partition, Dispute(key, five.pack(), A, (C,))) == [key_of(0)]
+
+    run(main, 8)
+
+
+def test_a_tombstone_that_refuses_more_than_the_floor_of_who_lacks_it_is_written_anew() -> None:
+    async def main() -> None:
+        world = make_world("ABC", ["ABC"])
+        partition, key, five = partition_of(world, key_of(0)), key_of(0).pack(), Ballot(5, 7).pack()
+        world.acceptors.answer(A, m.RegAccept(partition, 2, key, five, b"", encode(Register(b"", ids_floor=3))), b"")
+        world.acceptors.floors[C, partition] = Ballot(9, 7)
+        assert await heal(world, partition, Dispute(key, five, A, (C,))) == [key_of(0)]
 
     run(main, 8)
 
