@@ -24,8 +24,8 @@ from tests.sim.checks import held_fragments
 from tests.sim.cluster import SimClock, SimCluster
 from tests.sim.loop import run
 from tests.sim.seeds import first_of
+from tests.unit.repair.looker import Looker, check_records, put
 from tests.unit.repair.rig import MappedCluster
-from tests.unit.repair.test_survey import Looker, check_records, put
 
 ONE, OTHER = NodeId("one"), NodeId("other")
 

@@ -22,8 +22,8 @@ from objstore.repair import garbage
 from objstore.repair.deletion import Breaker, Deletion
 from tests.sim.cluster import SimClock
 from tests.sim.loop import run
+from tests.unit.repair.looker import Looker, put
 from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get
-from tests.unit.repair.test_survey import Looker, put
 
 IMPATIENT = replace(SETTINGS, garbage_delay_s=3.0, orphan_age_s=5.0, orphan_round_s=2.0)
 

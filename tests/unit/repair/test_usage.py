@@ -36,8 +36,8 @@ from objstore.repair.usage import UsageBoard, use_of
 from objstore.wire.messages import Request
 from tests.sim.coordinator import LocalCoordinator
 from tests.sim.loop import run
+from tests.unit.repair.looker import Looker, put
 from tests.unit.repair.rig import MappedCluster
-from tests.unit.repair.test_survey import Looker, put
 
 BUCKET = BucketId(bytes(15) + b"\x07")
 UPLOAD = b"u" * 16
