@@ -46,6 +46,7 @@ class Tombstones:
         self._inventory = inventory
         self._age_s = age_s
         self._due: dict[int, float] = {}  # partition -> when it is worth another look, were it small
+        self._others: dict[int, int] = {}  # partition -> registers that were no tombstones when that was set
         self._broken_off: set[int] = set()  # partitions in which some owners may have forgotten what others have not
         self.forgotten = 0  # registers, ever
 
@@ -57,7 +58,9 @@ class Tombstones:
             if not tombstones:
                 continue
             count = len(self._inventory.records[partition])
-            if now < self._due.get(partition, -inf) + (count - len(tombstones)) / REGISTERS_PER_S:
+            others = count - len(tombstones)
+            # The fewer of then and now: else the turn of one that grows would never come.
+            if now < self._due.get(partition, -inf) + min(others, self._others.get(partition, 0)) / REGISTERS_PER_S:
                 continue
             if looked == PARTITIONS_MAX or registers > LARGE or not may_act():
                 return
@@ -74,7 +77,7 @@ class Tombstones:
                 except ObjstoreError as error:
                     log.info("deleted keys of partition %d are kept for now: %s", partition, error)
                 wait_s = max(wait_s, min(left / REGISTERS_PER_S, age_s))
-            self._due[partition] = now + wait_s
+            self._due[partition], self._others[partition] = now + wait_s, others
 
     def _due_at(self, entry: tuple[int, object]) -> float:
         return self._due.get(entry[0], -inf)

@@ -206,6 +206,22 @@ def test_looks_are_as_rare_as_their_partition_is_large_now(monkeypatch: pytest.M
     run(main, 2)
 
 
+def test_a_partition_that_grows_gets_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tombstones, "REGISTERS_PER_S", 0.001)
+
+    async def main() -> None:
+        world = await deleted(keys=1)
+        collector = Collector(world)
+        stop_after(world, 0, C)
+        assert await collector.collect() == 0
+        world.acceptors.before_call, world.acceptors.down = lambda node, request: None, {}
+        await append(world.registers(2), beside(world, key_of(0)), b"live")
+        await asyncio.sleep(900)
+        assert await collector.if_due() == 1
+
+    run(main, 2)
+
+
 def test_nobody_is_looked_at_while_an_owner_is_down() -> None:
     """Garbage collection would wait behind each such look."""
 
