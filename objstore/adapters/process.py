@@ -8,13 +8,15 @@ import os
 import resource
 import signal
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 _PR_SET_PDEATHSIG = 1
 _MADV_COLLAPSE = 25  # Linux 6.1
 _HUGE_PAGE = 2 << 20
 _OWN_GROUPS, _GROUPS = Path("/proc/self/cgroup"), Path("/sys/fs/cgroup")
-_MEMORY_LIMITS = {"": "memory.max", "memory": "memory.limit_in_bytes"}  # by controller; version 2 names none
+_MEMORY_LIMITS = {"": ["memory.max"], "memory": ["memory.limit_in_bytes"]}  # by controller; version 2 names none
+_CPU_LIMITS = {"": ["cpu.max"], "cpu": ["cpu.cfs_quota_us", "cpu.cfs_period_us"]}
 
 
 def die_with_parent(parent: int = 0) -> bool:
@@ -50,14 +52,26 @@ def starved_s(pid: int) -> float:
 
 def memory_bytes() -> int:
     """Of the machine, or less where a control group around this process says so: a container, a unit of systemd."""
-    found = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    of_machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return min([of_machine, *(most for (most,) in _limits(_MEMORY_LIMITS))])
+
+
+def cores() -> float:
+    """Those that it may run on, or fewer where a control group gives it only the time of so many. Linux only."""
+    return min([len(os.sched_getaffinity(0)), *(quota / period for quota, period in _limits(_CPU_LIMITS) if quota > 0)])
+
+
+def _limits(files: dict[str, list[str]]) -> Iterator[list[int]]:
+    """The numbers in these files, for each control group around this process."""
     for line in _OWN_GROUPS.read_text().splitlines() if os.access(_OWN_GROUPS, os.R_OK) else ():
-        _, controller, path = line.split(":", 2)
+        _, controllers, path = line.split(":", 2)
         own = Path(path.lstrip("/"))
-        for group in (own, *own.parents) if controller in _MEMORY_LIMITS else ():
-            with contextlib.suppress(OSError, ValueError):  # it is not to be seen from here, or says "max"
-                found = min(found, int((_GROUPS / controller / group / _MEMORY_LIMITS[controller]).read_text()))
-    return found
+        for controller in files.keys() & controllers.split(","):
+            for group in (own, *own.parents):
+                folder = _GROUPS / controller / group
+                with contextlib.suppress(OSError, ValueError):  # it is not to be seen from here, or says "max"
+                    text = " ".join((folder / name).read_text().strip() for name in files[controller])
+                    yield [int(word) for word in text.split(" ")]
 
 
 def use_huge_pages() -> None:

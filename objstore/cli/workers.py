@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from objstore.adapters.handover import Line, pair
-from objstore.adapters.process import memory_bytes
+from objstore.adapters.process import cores, memory_bytes
 from objstore.model.limits import GIB
 
 log = logging.getLogger(__name__)
@@ -29,8 +29,7 @@ USUAL_MAX = 4
 def workers_of_this_machine() -> int:
     """Half of the cores, as nodes need some too. With two of them a second worker serves a tenth more reads, and each
     costs more."""
-    cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else 1
-    return max(1, min(USUAL_MAX, cores // 2))
+    return max(1, min(USUAL_MAX, int(cores() // 2))) if sys.platform == "linux" else 1
 
 
 def cache_of_each(cache: int, workers: int) -> tuple[int, int]:

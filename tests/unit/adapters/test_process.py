@@ -73,10 +73,32 @@ def test_a_span_is_cut_to_whole_pages() -> None:
 def test_its_memory_is_the_least_that_a_group_around_it_allows(
     own: str, limits: dict[str, object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(process, "_OWN_GROUPS", tmp_path / "own")
-    monkeypatch.setattr(process, "_GROUPS", tmp_path)
-    assert process.memory_bytes() > MIB
-    for name, text in {"own": own, **limits}.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(f"{text}\n")
+    put_into_groups(own, limits, tmp_path, monkeypatch)
     assert process.memory_bytes() == 5000
+
+
+@pytest.mark.parametrize(
+    ("own", "limits", "cores"),
+    [
+        ("0::/pod/it", {"pod/it/cpu.max": "max 100000"}, 64),
+        ("0::/pod/it", {"pod/it/cpu.max": "800000 100000", "pod/cpu.max": "250000 100000"}, 2.5),
+        ("5:cpu,cpuacct:/docker/a", {"cpu/cpu.cfs_quota_us": 100000, "cpu/cpu.cfs_period_us": 50000}, 2),
+        ("0::/", {"cpu.max": ""}, 64),
+        ("5:cpu:/", {"cpu/cpu.cfs_quota_us": -1, "cpu/cpu.cfs_period_us": 100000}, 64),
+    ],
+)
+def test_its_cores_are_those_whose_time_it_gets(
+    own: str, limits: dict[str, object], cores: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put_into_groups(own, limits, tmp_path, monkeypatch)
+    monkeypatch.setattr("os.sched_getaffinity", lambda _: set(range(64)), raising=False)
+    assert process.cores() == cores
+
+
+def put_into_groups(own: str, limits: dict[str, object], folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(process, "_OWN_GROUPS", folder / "own")
+    monkeypatch.setattr(process, "_GROUPS", folder)
+    assert process.memory_bytes() > MIB and process.cores() >= 1, "where there are none"
+    for name, text in {"own": own, **limits}.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(f"{text}\n")
