@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import asyncio
+from collections.abc import Mapping, Sequence
 
 from aiohttp import web
 
@@ -26,6 +27,8 @@ from gateway.s3.reads import version_headers
 from objstore.engine.types import PartInfo
 from objstore.model.errors import NoSuchUpload
 from objstore.model.sealed import BY_CLUSTER
+
+PARTS_IN_A_TURN = 128  # of a document, before other requests get theirs
 
 
 async def create_upload(call: Call) -> web.StreamResponse:
@@ -71,7 +74,11 @@ async def upload_part(call: Call) -> web.StreamResponse:
 
 async def complete_upload(call: Call) -> web.StreamResponse:
     condition = write_condition(call.headers)
-    chosen = parse_complete(await read_document(call, has_checksum=False))  # it is of the object
+    chosen: list[CompletePart] = []
+    for named in parse_complete(await read_document(call, has_checksum=False)):  # it is of the object
+        chosen.append(named)
+        if len(chosen) % PARTS_IN_A_TURN == 0:
+            await asyncio.sleep(0)
     location = f"{call.trace.client.scheme}://{call.headers.get('host', '')}{call.target.path}"
 
     async def work() -> Document:
@@ -98,7 +105,7 @@ async def abort_upload(call: Call) -> web.StreamResponse:
     return empty(204)
 
 
-async def _object_checksum(call: Call, chosen: tuple[CompletePart, ...]) -> tuple[dict[str, str], bytes]:
+async def _object_checksum(call: Call, chosen: Sequence[CompletePart]) -> tuple[dict[str, str], bytes]:
     """The checksum of the whole from those of its parts, and these, after comparing what the client says about either.
 
     An upload that is not open has none to compute: the engine knows whether this is a repeat of its completion.

@@ -6,7 +6,7 @@ skipping a condition would delete what should have stayed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from gateway.s3 import tags, xml
@@ -15,6 +15,7 @@ from gateway.s3.errors import S3Error
 from objstore.model.limits import DELETES_MAX, PARTS_MAX, XML_BODY_BYTES_MAX
 
 _DELETE_ELEMENTS_MAX = 10 * DELETES_MAX  # an Object has six at most
+_PART_ELEMENTS_MAX = 32
 _CHECKSUM_ELEMENTS = {"Checksum" + algorithm.upper(): algorithm for algorithm in ALGORITHMS}
 
 
@@ -56,14 +57,21 @@ def _delete_entry(node: xml.Node) -> DeleteEntry:
     return DeleteEntry(key, _text(node, "VersionId"), *conditions)
 
 
-def parse_complete(body: bytes) -> tuple[CompletePart, ...]:
-    """In the order given (the engine answers InvalidPartOrder). S3Error MalformedXML, InvalidArgument (number)."""
-    root = _parse(body, "CompleteMultipartUpload")
-    _only_known(root, "Part")
-    parts = root.all("Part")
-    if not 1 <= len(parts) <= PARTS_MAX:
-        raise _malformed(f"CompleteMultipartUpload must name 1 to {PARTS_MAX} parts, not {len(parts)}")
-    return tuple(map(_complete_part, parts))
+def parse_complete(body: bytes) -> Iterator[CompletePart]:
+    """In the order given (the engine answers InvalidPartOrder), each as it is read: all may take a third of a second.
+    S3Error MalformedXML, InvalidArgument (number), also after some of them."""
+    root, count = "CompleteMultipartUpload", 0
+    try:
+        for node in xml.children(body, root, size_max=XML_BODY_BYTES_MAX, elements_max=_PART_ELEMENTS_MAX):
+            if node.name != "Part":
+                raise _malformed(f"{root} has an unknown element {node.name}")
+            if (count := count + 1) > PARTS_MAX:
+                raise _malformed(f"{root} must name 1 to {PARTS_MAX} parts, not more")
+            yield _complete_part(node)
+    except xml.XMLError as error:
+        raise _malformed(str(error)) from error
+    if not count:
+        raise _malformed(f"{root} must name 1 to {PARTS_MAX} parts, not 0")
 
 
 def _complete_part(node: xml.Node) -> CompletePart:
@@ -76,9 +84,9 @@ def _complete_part(node: xml.Node) -> CompletePart:
         message = f"PartNumber must be an integer between 1 and {PARTS_MAX}, not {number}."
         raise S3Error("InvalidArgument", message, extra={"ArgumentName": "PartNumber", "ArgumentValue": number})
     checksums = {}
-    for element, algorithm in _CHECKSUM_ELEMENTS.items():
-        value = _text(node, element)
-        if value:
+    for child in node.children:
+        algorithm = _CHECKSUM_ELEMENTS.get(child.name)
+        if algorithm is not None and (value := _text(node, child.name)):
             decode(algorithm, value.strip())
             checksums[algorithm] = value.strip()
     return CompletePart(int(number), _unquoted(etag), checksums)

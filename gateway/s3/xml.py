@@ -9,13 +9,16 @@ namespaces are dropped, because clients send any of three or none.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from xml.parsers import expat
 
 DECLARATION = b'<?xml version="1.0" encoding="UTF-8"?>\n'
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 DEPTH_MAX = 8
-ELEMENTS_MAX = 150_000  # 10,000 parts with each checksum that there is
+ELEMENTS_MAX = 50_000  # 1,000 lifecycle rules with ten tags each
+PIECE_BYTES = 16 << 10  # that `children` reads at a time
+CHILD_BYTES_MAX = 64 << 10  # with what stands before it: expat reads a long token anew with each piece
 
 _FORBIDDEN = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")  # XML 1.0, section 2.2
 _MARKUP = re.compile('[&<>"\r]')
@@ -94,23 +97,35 @@ class Node:
 class _Builder:
     """Collects the events of expat into Nodes."""
 
-    def __init__(self, elements_max: int) -> None:
-        self.root: Node | None = None
-        self._elements_left = elements_max
+    def __init__(self, root: str, elements_max: int, *, of_each_child: bool = False) -> None:
+        self.root = Node(root)
+        self._elements_max = self._elements_left = elements_max
+        self._of_each_child = of_each_child
         self._open: list[Node] = []
         self._text: list[list[str]] = []
+
+    def take_whole_children(self) -> list[Node]:
+        """Of the root, which has them no more."""
+        children = self.root.children
+        whole = len(children) - (len(self._open) > 1)
+        self.root.children = children[whole:]
+        return children[:whole]
 
     def start(self, name: str, _attributes: dict[str, str]) -> None:
         node = Node(name.rpartition(" ")[2])
         if len(self._open) >= DEPTH_MAX:
             raise XMLError(f"elements are nested deeper than {DEPTH_MAX}")
+        if self._of_each_child and len(self._open) == 1:
+            self._elements_left = self._elements_max
         self._elements_left -= 1
         if self._elements_left < 0:
             raise XMLError("there are too many elements")
         if self._open:
             self._open[-1].children.append(node)
-        else:
+        elif node.name == self.root.name:
             self.root = node
+        else:
+            raise XMLError(f"the root element is {node.name}, expected {self.root.name}")
         self._open.append(node)
         self._text.append([])
 
@@ -126,21 +141,47 @@ class _Builder:
 
 def parse(body: bytes, root: str, *, size_max: int, elements_max: int = ELEMENTS_MAX) -> Node:
     """The document, whose root must be called `root`; XMLError otherwise."""
+    _check_size(body, size_max)
+    builder = _Builder(root, elements_max)
+    _feed(_parser(builder), body, is_last=True)
+    return builder.root
+
+
+def children(body: bytes, root: str, *, size_max: int, elements_max: int) -> Iterator[Node]:
+    """Those of the root, each with at most so many elements, as they are read: the caller can do other things in
+    between. XMLError may come after some of them."""
+    _check_size(body, size_max)
+    builder = _Builder(root, elements_max, of_each_child=True)
+    parser = _parser(builder)
+    since = 0
+    for at in range(0, len(body) + 1, PIECE_BYTES):
+        if at - since > CHILD_BYTES_MAX:
+            raise XMLError(f"no element of {root} ends within {CHILD_BYTES_MAX} bytes")
+        _feed(parser, body[at : at + PIECE_BYTES], is_last=at + PIECE_BYTES > len(body))
+        if whole := builder.take_whole_children():
+            since = at + PIECE_BYTES
+            yield from whole
+
+
+def _check_size(body: bytes, size_max: int) -> None:
     if len(body) > size_max:
         raise XMLError(f"the body has {len(body)} bytes, at most {size_max} are allowed")
-    builder = _Builder(elements_max)
+
+
+def _parser(builder: _Builder) -> expat.XMLParserType:
     parser = expat.ParserCreate(namespace_separator=" ")
     parser.StartElementHandler = builder.start
     parser.EndElementHandler = builder.end
     parser.CharacterDataHandler = builder.data
     parser.StartDoctypeDeclHandler = builder.doctype
     parser.buffer_text = True
+    return parser
+
+
+def _feed(parser: expat.XMLParserType, piece: bytes, *, is_last: bool) -> None:
     try:
-        parser.Parse(body, True)
+        parser.Parse(piece, is_last)
     except XMLError:
         raise
     except (expat.ExpatError, LookupError, ValueError) as error:  # the last two: a declared encoding Python lacks
         raise XMLError(f"not well-formed XML: {error}") from error
-    if builder.root is None or builder.root.name != root:
-        raise XMLError(f"the root element is {builder.root.name if builder.root else 'missing'}, expected {root}")
-    return builder.root

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import os
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from gateway.handlers import multipart
+from gateway.s3.bodies import CompletePart, parse_complete
 from tests.s3.errors import error_code, status_of
 from tests.s3.wire import Wire
 
@@ -230,3 +234,22 @@ def test_complete_reads_the_parts_that_it_names_and_lists_none(
     s3.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
     monkeypatch.undo()
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == FIRST + FIRST + LAST
+
+
+def test_others_get_their_turns_while_a_long_completion_is_read(
+    s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    turns: list[object] = []
+    waiting: list[int] = []
+
+    def watched(body: bytes) -> Iterator[CompletePart]:
+        for part in parse_complete(body):
+            asyncio.get_running_loop().call_soon(turns.append, part)
+            yield part
+            waiting.append(part.number - len(turns))
+
+    monkeypatch.setattr(multipart, "parse_complete", watched)
+    parts = [{"PartNumber": number, "ETag": "ab"} for number in range(1, 1001)]
+    with pytest.raises(s3.exceptions.ClientError, match="part 1 was not uploaded"):
+        s3.complete_multipart_upload(**begin(s3, bucket), MultipartUpload={"Parts": parts})
+    assert len(waiting) == 1000 and max(waiting) < multipart.PARTS_IN_A_TURN

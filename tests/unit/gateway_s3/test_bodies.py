@@ -82,7 +82,7 @@ def test_the_completion_of_boto3_is_read_back() -> None:
         boto.client(),
         lambda c: c.complete_multipart_upload(Bucket="bucket", Key="k", UploadId="u", MultipartUpload={"Parts": parts}),
     )
-    assert parse_complete(sent.body) == (CompletePart(2, "b", {"crc32": "AAAAAA=="}), CompletePart(1, "a", {}))
+    assert list(parse_complete(sent.body)) == [CompletePart(2, "b", {"crc32": "AAAAAA=="}), CompletePart(1, "a", {})]
 
 
 @pytest.mark.parametrize(
@@ -91,6 +91,8 @@ def test_the_completion_of_boto3_is_read_back() -> None:
         ("", "MalformedXML"),
         ("<Part><PartNumber>1</PartNumber></Part>", "MalformedXML"),
         ("<Part><ETag>a</ETag></Part>", "MalformedXML"),
+        ("<Piece><PartNumber>1</PartNumber><ETag>a</ETag></Piece>", "MalformedXML"),
+        ("<Part><PartNumber>1</PartNumber><ETag>a</ETag></Part><Part>", "MalformedXML"),
         ("<Part><PartNumber>0</PartNumber><ETag>a</ETag></Part>", "InvalidArgument"),
         ("<Part><PartNumber>10001</PartNumber><ETag>a</ETag></Part>", "InvalidArgument"),
         ("<Part><PartNumber>one</PartNumber><ETag>a</ETag></Part>", "InvalidArgument"),
@@ -100,7 +102,7 @@ def test_the_completion_of_boto3_is_read_back() -> None:
 )
 def test_other_completions_are_refused(part: str, expected: str) -> None:
     with pytest.raises(S3Error) as caught:
-        parse_complete(f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode())
+        list(parse_complete(f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()))
     assert code(caught) == expected
 
 
@@ -109,10 +111,10 @@ def test_ten_thousand_parts_are_read_and_one_more_is_not() -> None:
     for count, good in ((10_000, True), (10_001, False)):
         body = f"<CompleteMultipartUpload>{part * count}</CompleteMultipartUpload>".encode()
         if good:
-            assert len(parse_complete(body)) == count
+            assert len(list(parse_complete(body))) == count
         else:
             with pytest.raises(S3Error):
-                parse_complete(body)
+                list(parse_complete(body))
 
 
 def test_the_configuration_of_a_new_bucket() -> None:

@@ -178,8 +178,9 @@ def test_a_token_leads_back_to_its_key(after: str) -> None:
 @MANY
 @given(body=st.one_of(st.binary(max_size=60), DOCUMENTS.map(str.encode), _markup(DOCUMENTS).map(str.encode)))
 def test_any_document(body: bytes) -> None:
-    for parse in (bodies.parse_delete, bodies.parse_complete, bodies.parse_create_bucket, bodies.parse_versioning):
+    for parse in (bodies.parse_delete, bodies.parse_create_bucket, bodies.parse_versioning):
         only_refuses(parse, body)
+    only_refuses(list, bodies.parse_complete(body))
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from xml.etree import ElementTree
 
 import pytest
@@ -84,3 +85,31 @@ def test_an_element_that_may_come_once_is_refused_twice() -> None:
     assert [child.text for child in node.all("E")] == ["1", "2"]
     with pytest.raises(xml.XMLError):
         node.only("E")
+
+
+@pytest.mark.parametrize("piece", [1, 2, 7, 64, 1000])
+def test_children_are_those_of_the_whole_however_it_is_cut(piece: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(xml, "PIECE_BYTES", piece)
+    for pad in range(9):
+        body = f"<R>{' ' * pad}<A>ü&amp;<B>1</B></A><!-- <A> --><C/>x<A><B/>2</A></R>".encode()
+        read = partial(xml.children, root="R", size_max=1000, elements_max=2)
+        assert list(read(body)) == xml.parse(body, "R", size_max=1000).children
+        for bad in (b"", body[:-1], body + b"<R/>", body.replace(b"R>", b"S>"), body.replace(b"<B/>", b"<B/><B/>")):
+            with pytest.raises(xml.XMLError):
+                list(read(bad))
+
+
+def test_the_first_child_comes_before_all_is_read() -> None:
+    body = b"<R>" + b"<A/>" * xml.PIECE_BYTES + b"</wrong>"
+    assert next(xml.children(body, "R", size_max=len(body), elements_max=1)).name == "A"
+
+
+@pytest.mark.parametrize("filler", [b"%b", b"<!--%b-->", b"<A>%b</A>"])
+def test_nobody_waits_long_for_the_next_child(filler: bytes) -> None:
+    def count(blanks: int) -> int:
+        body = b"<R>" + (filler % (b" " * blanks) + b"<A/>") * 20 + b"</R>"
+        return len(list(xml.children(body, "R", size_max=len(body), elements_max=1)))
+
+    assert count(xml.PIECE_BYTES) >= 20
+    with pytest.raises(xml.XMLError, match="ends within"):
+        count(2 * xml.CHILD_BYTES_MAX)
