@@ -6,6 +6,7 @@ Who writes or reads an object is told by the rules as they are in memory, which 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 
 from aiohttp import web
 
@@ -45,7 +46,7 @@ async def expiration_headers(call: Call, info: ObjectInfo) -> dict[str, str]:
 
 def expiration_in(bucket: BucketInfo | None, info: ObjectInfo, day_ms: int) -> dict[str, str]:
     """The same, by the rules of this bucket."""
-    rules = _rules(bucket)
+    rules = _rules(bucket, info.key)
     if not rules or not info.latest:
         return {}
     return lifecycle.expiration_header(expiry(rules, info.key, info.size, info.tags, info.modified_ms, day_ms))
@@ -53,7 +54,7 @@ def expiration_in(bucket: BucketInfo | None, info: ObjectInfo, day_ms: int) -> d
 
 async def abort_headers(call: Call, upload_id: str) -> dict[str, str]:
     """x-amz-abort-date and x-amz-abort-rule-id of an upload that is there; its id says when it began."""
-    rules = _rules(await _bucket(call))
+    rules = _rules(await _bucket(call), call.key)
     if not rules:
         return {}
     created_ms = uuid7_ms(bytes.fromhex(upload_id))
@@ -64,9 +65,9 @@ def _day_ms(call: Call) -> int:
     return call.settings.lifecycle_day_ms
 
 
-def _rules(bucket: BucketInfo | None) -> tuple[LifecycleRule, ...]:
+def _rules(bucket: BucketInfo | None, key: str) -> Sequence[LifecycleRule]:
     found = bucketconfig.get(bucket.config, BucketLifecycle) if bucket is not None and bucket.config else None
-    return found.rules if found is not None else ()
+    return found.naming(key) if found is not None else ()
 
 
 async def _bucket(call: Call) -> BucketInfo | None:

@@ -203,8 +203,8 @@ class _Page:
             try:
                 if at.uploads:
                     await self._upload(bucket, item[0], entry, now_ms)
-                elif may_be_due(item[0].decode(), entry, rules, now_ms, self._day_ms):
-                    await self._object(bucket, item[0].decode(), now_ms)
+                elif may_be_due(key := item[0].decode(), entry, _naming(bucket, key), now_ms, self._day_ms):
+                    await self._object(bucket, key, now_ms)
             except ObjstoreError as error:
                 self.done = self.done.plus(Done(errors=1))
                 self.error = f"{self.name}: {error}"
@@ -220,7 +220,7 @@ class _Page:
         self.looked += 1
         register = RegisterKey(bucket.id, Space.OBJECT, key.encode())
         state = state_of(body_of(await self._engine.registers.read(register)))
-        seen = due(key, state, _rules(bucket), now_ms, self._day_ms, versioned=bool(bucket.versioning))
+        seen = due(key, state, _naming(bucket, key), now_ms, self._day_ms, versioned=bool(bucket.versioning))
         if not seen:
             return
         fresh = await self._engine.get_bucket(self.name)  # what was configured until now is obeyed
@@ -229,7 +229,7 @@ class _Page:
         intent = Intent(
             key,
             tuple(seen),
-            _rules(fresh),
+            _naming(fresh, key),
             bool(fresh.versioning),
             self._marker(fresh.versioning, now_ms),
             announcement(fresh.config, self.name, key, current_origin(), fresh.versioning),
@@ -250,11 +250,11 @@ class _Page:
 
     async def _upload(self, bucket: BucketInfo, name: bytes, entry: ListEntry, now_ms: int) -> None:
         key, upload = split_upload_name(name)
-        if not self._is_abandoned(_rules(bucket), key.decode(), entry, now_ms):
+        if not self._is_abandoned(bucket, key.decode(), entry, now_ms):
             return
         self.looked += 1
         fresh = await self._engine.get_bucket(self.name)
-        if fresh.id != bucket.id or not self._is_abandoned(_rules(fresh), key.decode(), entry, now_ms):
+        if fresh.id != bucket.id or not self._is_abandoned(fresh, key.decode(), entry, now_ms):
             return
         try:
             await self._engine.abort_upload(self.name, key.decode(), upload.hex())
@@ -262,8 +262,8 @@ class _Page:
             return  # its client was faster
         self.done = self.done.plus(Done(aborted=1))
 
-    def _is_abandoned(self, rules: Sequence[LifecycleRule], key: str, entry: ListEntry, now_ms: int) -> bool:
-        end = abortion(rules, key, entry.modified_ms, self._day_ms)
+    def _is_abandoned(self, bucket: BucketInfo, key: str, entry: ListEntry, now_ms: int) -> bool:
+        end = abortion(_naming(bucket, key), key, entry.modified_ms, self._day_ms)
         return end is not None and end.at_ms <= now_ms
 
 
@@ -282,6 +282,11 @@ def _behind(name: str) -> Cursor:
 def _ends(rule: LifecycleRule) -> bool:
     """It ends versions."""
     return bool(rule.days or rule.noncurrent_days or rule.lone_marker) or rule.date_ms is not None
+
+
+def _naming(bucket: BucketInfo, key: str) -> tuple[LifecycleRule, ...]:
+    found = bucketconfig.get(bucket.config, BucketLifecycle)
+    return tuple(found.naming(key)) if found is not None else ()
 
 
 def _rules(bucket: BucketInfo) -> tuple[LifecycleRule, ...]:

@@ -7,6 +7,7 @@ due on the 3rd at 00:00. The length of a day is a setting (`[lifecycle] day_s`),
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from typing import NamedTuple
 
 import msgspec
@@ -35,9 +36,23 @@ class LifecycleRule(msgspec.Struct, frozen=True, array_like=True):
     form: str = ""  # how it was written: "legacy" (Prefix without Filter) | "and" | "": one predicate or none
 
 
-class BucketLifecycle(msgspec.Struct, frozen=True, array_like=True):
+class BucketLifecycle(msgspec.Struct, frozen=True, array_like=True, dict=True):
     rules: tuple[LifecycleRule, ...] = ()
     minimum_size: str = ANY_SIZE
+
+    def naming(self, key: str) -> list[LifecycleRule]:
+        """The rules of which `names` holds, in any order, without a look at each: there may be a thousand."""
+        return [rule for length, rules in self._by_prefix.items() for rule in rules.get(key[:length], ())]
+
+    @cached_property
+    def _by_prefix(self) -> dict[int, dict[str, list[LifecycleRule]]]:
+        """First by its length."""
+        found: dict[int, dict[str, list[LifecycleRule]]] = {}
+        for rule in self.rules:
+            if rule.enabled:
+                prefix = rule.prefix or ""
+                found.setdefault(len(prefix), {}).setdefault(prefix, []).append(rule)
+        return found
 
 
 class Expiry(NamedTuple):

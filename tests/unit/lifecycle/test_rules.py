@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from objstore.engine.keystate import listing_of
 from objstore.lifecycle.rules import Action, Deed, due, due_of, may_be_due
-from objstore.model.lifecycle import LifecycleRule, abortion, due_ms, expiry
+from objstore.model.lifecycle import BucketLifecycle, LifecycleRule, abortion, due_ms, expiry, names
 from objstore.model.records import NO_LOCK, KeyState, ListEntry, Lock, ObjectVersion, decode
 
 DAY = 1000
@@ -77,6 +77,15 @@ def test_only_what_was_seen_is_done() -> None:
     later = due("k", KeyState((version(0, 2), version(0, 1))), [rule(days=1)], 9000, DAY, versioned=True)
     assert ids(later) == [("mark", 2)]
     assert due_of(seen, later) == []
+
+
+@given(
+    st.lists(st.tuples(st.booleans(), st.none() | st.text("aü", max_size=3)), max_size=12), st.text("aü", max_size=4)
+)
+def test_the_rules_that_name_a_key_are_found_by_their_prefixes(said: list[tuple[bool, str | None]], key: str) -> None:
+    rules = tuple(LifecycleRule(str(number), *one) for number, one in enumerate(said))
+    found = sorted(BucketLifecycle(rules).naming(key), key=rules.index)
+    assert found == [one for one in rules if names(one, key)]
 
 
 def test_the_rule_that_ends_an_object_first_is_told() -> None:
