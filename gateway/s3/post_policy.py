@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from gateway.s3.canonical import signed_by
 from gateway.s3.errors import S3Error
-from gateway.s3.sigv4 import TOKEN, Auth, Credential, PayloadMode, SigningKeys, old_signature, read_credential
+from gateway.s3.sigv4 import TOKEN, Auth, Credential, PayloadMode, SigningKeys, is_date, old_signature, read_credential
 from gateway.s3.target import check_header
 
 ALGORITHM = "AWS4-HMAC-SHA256"
@@ -78,6 +78,9 @@ def read_claim(fields: Mapping[str, str]) -> Claim | None:
     if fields["x-amz-algorithm"] != ALGORITHM:
         raise old_signature()
     date = fields["x-amz-date"]
+    if not is_date(date):
+        text = "The field x-amz-date must be a time like 20130524T000000Z."
+        raise S3Error("InvalidArgument", text, extra={"ArgumentName": "x-amz-date", "ArgumentValue": date})
     credential = read_credential("InvalidArgument", fields["x-amz-credential"], date)
     return Claim(credential.access_key, fields["x-amz-signature"], fields["policy"], credential, date, token)
 

@@ -371,6 +371,14 @@ def check_time(said: Claim | Auth, now: float) -> None:
         check_skew(signed_at, now, said.date)
 
 
+def is_date(text: str) -> bool:
+    """Like 20130524T000000Z, and there is such a moment."""
+    try:
+        return _DATE.fullmatch(text) is not None and datetime.fromisoformat(text) is not None
+    except ValueError:
+        return False
+
+
 @lru_cache(maxsize=256)
 def _moment(date: str) -> float:
     """Of a date like 20130524T000000Z."""

@@ -222,6 +222,8 @@ def test_who_signs_and_who_does_not(world: World) -> None:
     for name in ("policy", "x-amz-signature", "x-amz-algorithm", "x-amz-credential", "x-amz-date", "key"):
         left = {other: value for other, value in good.items() if other != name}
         assert world.post(left).code == "InvalidArgument", name
+    for time in ("", "T", "T250000Z", "T000000"):  # a policy of the bucket would ask how long ago that was
+        assert world.post({**good, "x-amz-date": good["x-amz-date"][:8] + time}).code == "InvalidArgument", time
     other = {**good, "x-amz-algorithm": "AWS4-ECDSA-P256-SHA256"}
     assert "AWS4-HMAC-SHA256" in world.post(other).message
     assert world.post({**good, "x-amz-security-token": "t"}).code == "InvalidToken"
