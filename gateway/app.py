@@ -27,6 +27,7 @@ from gateway.handlers.call import Call, Trace
 from gateway.handlers.callers import Client, authenticate
 from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empty, failure, shown_path, stamp
 from gateway.handlers.sts import answer as answer_sts
+from gateway.leave import Leaves
 from gateway.plain import PlainRequests, Reading
 from gateway.port import Engine
 from gateway.proxies import Proxies
@@ -72,8 +73,8 @@ class Gateway:
         self.traffic = Traffic(waiting=engine.admission.waiting)
         self._signing_keys = SigningKeys()
         self._plain = PlainRequests(settings, self._signing_keys)
-        self._ready = ReadyAnswers(engine, settings)
         self._proxies = Proxies(settings.proxies)
+        self._ready = ReadyAnswers(engine, settings, Leaves(self._proxies))
         self._request_numbers = count(int.from_bytes(settings.random.bytes(8)))
         self._busy: set[web.RequestHandler] = set()  # connections with a request in flight; one each
         self._strangers = 0  # requests in flight of whoever has not signed
@@ -107,7 +108,7 @@ class Gateway:
     def _is_draining(self) -> bool:
         return self.draining
 
-    def at_once(self, connection: web.RequestHandler, request: bytes, remote: str) -> bytes | Begun | None:
+    def at_once(self, connection: web.RequestHandler, request: bytes, peer: Client) -> bytes | Begun | None:
         """The whole response, counted and logged. Else this request has to be handled, unless `looked` answers it."""
         if not request.startswith((b"GET ", b"HEAD ")):
             return self._begin_write(connection, request)
@@ -115,19 +116,20 @@ class Gateway:
             return None
         clock = self.settings.clock
         began, now_ms = clock.monotonic(), clock.wall_ms()
-        answer = None if self.draining else self._ready.find(request, now_ms)
+        answer = None if self.draining else self._ready.find(request, peer, now_ms)
         if answer is not None:
-            return self._render(answer, remote, began, now_ms)
+            return self._render(answer, peer.remote, began, now_ms)
         asked = self._plain.read(request, now_ms / 1000)
         if asked is None:
             return None
-        made = None if self.draining else self._ready.make(request, asked, now_ms, may_wait=self._may_wait(asked))
+        may_wait = self._may_wait(asked)
+        made = None if self.draining else self._ready.make(request, asked, peer, now_ms, may_wait=may_wait)
         if isinstance(made, Answer):
-            return self._render(made, remote, began, now_ms)
+            return self._render(made, peer.remote, began, now_ms)
         if made is not None and not made.task.done():
             self._take_on(connection)
             return Begun(asked, began, made)
-        if not self._may_wait(asked):
+        if not may_wait:
             return Begun(asked, began, made)
         self._take_on(connection)
         return Begun(asked, began, made, b"")
@@ -149,20 +151,20 @@ class Gateway:
         """Whether it gets a place at once. Those of strangers are counted where they are handled."""
         return asked.caller.principal is not None and len(self._busy) < self.settings.requests_max
 
-    def looked(self, connection: web.RequestHandler, begun: Begun, remote: str) -> bytes | Begun | None:
+    def looked(self, connection: web.RequestHandler, begun: Begun, peer: Client) -> bytes | Begun | None:
         """As `at_once`, when its task is done. None: it has to be handled as it was begun."""
         looking = begun.looking
         assert looking is not None
         if self.draining or looking.task.cancelled():
             return None
         if (missing := looking.task.exception()) is not None:
-            answer = self._ready.of_missing(begun.asked, looking.bucket, missing)
+            answer = self._ready.of_missing(begun.asked, peer, looking.bucket, missing)
         else:
             answer = self._ready.of(begun.asked, looking.bucket, looking.task.result())
         if answer is None:
             return msgspec.structs.replace(begun, body=b"")
         self.let_go(connection)
-        return self._render(answer, remote, begun.began, self.settings.clock.wall_ms())
+        return self._render(answer, peer.remote, begun.began, self.settings.clock.wall_ms())
 
     def _take_on(self, connection: web.RequestHandler) -> None:
         self._busy.add(connection)
@@ -196,8 +198,7 @@ class Gateway:
         """As `handle`, of one with its `body`."""
         asked = begun.asked
         assert begun.body is not None
-        forwarded = asked.headers.get("x-forwarded-for", ""), asked.headers.get("x-forwarded-proto")
-        trace = self.new_trace(self._proxies.client_of(peer, *forwarded), asked.method, asked.target.path)
+        trace = self.new_trace(self._proxies.client_in(peer, asked.headers), asked.method, asked.target.path)
         response = await self._pass(connection, begun.body, trace, begun)
         assert isinstance(response, Whole), "only answers that take long are streamed by aiohttp"
         return response

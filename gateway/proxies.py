@@ -7,11 +7,13 @@ row each adds whom it has seen: the last one that is not a proxy of ours is the 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from gateway.handlers.callers import Client
+
+_SEEN_CHARS_MAX = 128  # of an address with its zone
 
 
 class Proxies:
@@ -28,18 +30,28 @@ class Proxies:
         scheme = peer.scheme if forwarded_proto is None else forwarded_proto.rpartition(",")[2].strip().lower()
         return Client(self.behind(peer.remote, forwarded_for), scheme == "https")
 
+    def client_in(self, peer: Client, headers: Mapping[str, str]) -> Client:
+        """The same, of a plain request."""
+        return self.client_of(peer, headers.get("x-forwarded-for", ""), headers.get("x-forwarded-proto"))
+
     def behind(self, remote: str, forwarded_for: str) -> str:
         """The client of a request that came from `remote` with this X-Forwarded-For."""
         for seen in reversed(forwarded_for.split(",")):
-            address = _address(seen) if self.is_proxy(remote) else None
+            address = _spelled(seen) if self.is_proxy(remote) and len(seen) <= _SEEN_CHARS_MAX else None
             if address is None:
                 break
-            remote = str(address)
+            remote = address
         return remote
 
     def _is_ours(self, remote: str) -> bool:
         address = _address(remote)
         return address is not None and any(address in network for network in self._networks)
+
+
+@lru_cache(maxsize=4096)  # else this is a quarter of an answer that was kept
+def _spelled(text: str) -> str | None:
+    address = _address(text)
+    return None if address is None else str(address)
 
 
 def _address(text: str) -> IPv4Address | IPv6Address | None:

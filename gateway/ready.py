@@ -5,9 +5,9 @@ bytes, which then need not be read, or under gist and path where it is signed an
 
 INV-30: a ready answer is the one that the handler would make now. It is made by the same functions, and follows from
 the request, from who is behind its key, from bucket and object, and from circumstances. The first is the name under
-which it is kept; the next are looked at each time before it is sent. Of circumstances only whether the signature is
-valid may count: what a policy with conditions decides is left to the handler, as is what is encrypted, and every error
-but that there is no such key. That answer is never kept.
+which it is kept; the next are looked at each time before it is sent. Of circumstances only two may count, and are
+looked at too: whether the signature is valid, and the peer. What a policy decides by others (`gateway.leave`) is left
+to the handler, as is what is encrypted, and every error but that there is no such key. That answer is never kept.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from gateway.handlers.access import may_always_know, may_always_read
-from gateway.handlers.callers import NOBODY, Caller, known_caller
+from gateway.handlers.callers import NOBODY, Caller, Client, known_caller
 from gateway.handlers.downloads import WHOLE_BYTES_MAX
 from gateway.handlers.lifecycle import expiration_in
 from gateway.handlers.responses import SERVER, XML_TYPE, shown_path
+from gateway.leave import Leave, Leaves
 from gateway.plain import Reading
 from gateway.port import Engine
 from gateway.s3 import acls
@@ -74,6 +74,7 @@ class Answer(msgspec.Struct, gc=False):
 class _Kept(msgspec.Struct, gc=False):
     answer: Answer
     watch: Watch
+    peer: Client | None  # None: it is for any
     weight: int
     used_ms: int
 
@@ -98,25 +99,29 @@ class Looking:
 class ReadyAnswers:
     """Of one process. A `request` is all that has come since the last one ended."""
 
-    def __init__(self, engine: Engine, settings: GatewaySettings) -> None:
+    def __init__(self, engine: Engine, settings: GatewaySettings, leaves: Leaves) -> None:
         self._engine = engine
         self._settings = settings
+        self._leaves = leaves
         self._comers = Comers()
         self._gists = Comers()
         self._answers: OrderedDict[bytes | str, _Kept] = OrderedDict()  # the oldest first
         self._bytes = 0
         self._turnover = Turnover()
 
-    def find(self, request: bytes, now_ms: int) -> Answer | None:
+    def find(self, request: bytes, peer: Client, now_ms: int) -> Answer | None:
         """One that was kept."""
         kept = self._answers.get(request)
         if kept is None:
             return None
-        if self._may_ask(kept.answer, now_ms) and self._engine.is_unchanged(kept.watch):
+        if self._may_ask(kept.answer, now_ms) and self._holds(kept, peer):
             kept.used_ms = now_ms
             return kept.answer
         self._drop(request)
         return None
+
+    def _holds(self, kept: _Kept, peer: Client) -> bool:
+        return (kept.peer is None or kept.peer == peer) and self._engine.is_unchanged(kept.watch)
 
     def _may_ask(self, answer: Answer, now_ms: int) -> bool:
         """Still. If not, the handler says why."""
@@ -128,30 +133,35 @@ class ReadyAnswers:
             return False
         return known_caller(answer.auth.access_key, self._settings.keys, self._settings.identities) is answer.caller
 
-    def make(self, request: bytes, asked: Reading, now_ms: int, *, may_wait: bool) -> Answer | Looking | None:
+    def make(
+        self, request: bytes, asked: Reading, peer: Client, now_ms: int, *, may_wait: bool
+    ) -> Answer | Looking | None:
         """`asked`: what the request says. None: it has to be handled."""
         bucket, key, version_id = asked.target.bucket, asked.target.key, asked.target.query.get("versionId")
         if bucket is None or key is None:
             return None
         name = asked.gist + asked.target.path
         if (kept := self._answers.get(name)) is not None:
-            if kept.answer.caller is asked.caller and self._engine.is_unchanged(kept.watch):
+            if kept.answer.caller is asked.caller and self._holds(kept, peer):
                 kept.used_ms = now_ms
                 if self._came_before(request, asked):
-                    self._keep(request, msgspec.structs.replace(kept.answer, auth=asked.auth), kept.watch, now_ms)
+                    own = msgspec.structs.replace(kept.answer, auth=asked.auth)
+                    self._keep(request, own, kept.watch, kept.peer, now_ms)
                 return kept.answer
             self._drop(name)
         watched = self._engine.watch(bucket, key, version_id)
         if watched is None:
             known = self._engine.peek_bucket(bucket) if may_wait else None
-            if known is None or not _may_read(asked, known, ""):
+            if known is None or self._leaves.to_read(asked, peer, known, "") is Leave.NONE:
                 return None
             return Looking(known, asyncio.create_task(self._engine.head_object(bucket, key, version_id)))
         info, watch = watched
-        if isinstance(info, NotFound):
-            return self.of_missing(asked, watch.bucket, info) if _may_read(asked, watch.bucket, "") else None
-        if not _may_read(asked, watch.bucket, info.headers.get(acls.STORED, "")):
+        acl = "" if isinstance(info, NotFound) else info.headers.get(acls.STORED, "")
+        leave = self._leaves.to_read(asked, peer, watch.bucket, acl)
+        if leave is Leave.NONE:
             return None
+        if isinstance(info, NotFound):
+            return self.of_missing(asked, peer, watch.bucket, info)
         answer = self.of(asked, watch.bucket, info)
         if answer is None:
             found: asyncio.Future[ObjectInfo] = asyncio.get_running_loop().create_future()
@@ -159,10 +169,11 @@ class ReadyAnswers:
             return Looking(watch.bucket, found)
         if answer.body and info.blobs:  # the cache has these bytes, and decides for how long
             return answer
+        only = peer if leave is Leave.THIS_PEER else None
         if self._came_before(request, asked):
-            self._keep(request, answer, watch, now_ms)
+            self._keep(request, answer, watch, only, now_ms)
         elif self._gists.came_before(xxh3_64_intdigest(name.encode())):
-            self._keep(name, answer, watch, now_ms)
+            self._keep(name, answer, watch, only, now_ms)
         return answer
 
     def _came_before(self, request: bytes, asked: Reading) -> bool:
@@ -201,10 +212,10 @@ class ReadyAnswers:
             return None
         return self._engine.peek_data(info, wanted.offset, wanted.length)
 
-    def of_missing(self, asked: Reading, bucket: BucketInfo, missing: BaseException) -> Answer | None:
+    def of_missing(self, asked: Reading, peer: Client, bucket: BucketInfo, missing: BaseException) -> Answer | None:
         """As `of`, where `head_object` has raised."""
         is_same = self._engine.peek_bucket(bucket.name) is bucket  # it was read anew, and its policy with it
-        if type(missing) is not NoSuchKey or not is_same or not may_always_know(asked.caller, bucket):
+        if type(missing) is not NoSuchKey or not is_same or not self._leaves.to_know(asked, peer, bucket):
             return None
         head = _NOT_FOUND + ("Content-Length: 0\r\n" if asked.method == "HEAD" else "")
         return Answer(
@@ -212,12 +223,12 @@ class ReadyAnswers:
             asked.method, shown_path(asked.target.path), 404, 0, from_model(missing),
         )  # fmt: skip
 
-    def _keep(self, name: bytes | str, answer: Answer, watch: Watch, now_ms: int) -> None:
+    def _keep(self, name: bytes | str, answer: Answer, watch: Watch, peer: Client | None, now_ms: int) -> None:
         weight = len(name) + len(answer.head) + len(answer.body) + len(answer.path) + watch.weight + _OBJECTS_BYTES
         room = max(BYTES_MAX, self._settings.room_bytes)
         if self._bytes + weight > room and not self._has_unused(now_ms) and not self._turnover.admits():
             return
-        self._answers[name] = _Kept(answer, watch, weight, now_ms)
+        self._answers[name] = _Kept(answer, watch, peer, weight, now_ms)
         self._bytes += weight
         while self._bytes > room:
             self._drop(next(iter(self._answers)))
@@ -229,7 +240,3 @@ class ReadyAnswers:
 
     def _drop(self, name: bytes | str) -> None:
         self._bytes -= self._answers.pop(name).weight
-
-
-def _may_read(asked: Reading, bucket: BucketInfo, acl: str) -> bool:
-    return may_always_read(asked.caller, asked.operation, asked.target, asked.headers, bucket, acl)

@@ -162,7 +162,7 @@ class _Connection(Lender):
         if self._answered != self._request_count or self._paused or self._close:
             return False
         try:
-            outcome = self._gateway.at_once(self, request, self._peer.remote)
+            outcome = self._gateway.at_once(self, request, self._peer)
         except Exception:  # noqa: BLE001  else the client would wait for ever
             _log.exception(_BUG)
             return False
@@ -199,7 +199,7 @@ class _Connection(Lender):
         if self._begun is not begun or not self._held or self.transport is None:
             return
         try:
-            response = self._gateway.looked(self, begun, self._peer.remote)
+            response = self._gateway.looked(self, begun, self._peer)
         except Exception:  # noqa: BLE001  else the client would wait for ever
             _log.exception(_BUG)
             response = None

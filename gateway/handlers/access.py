@@ -96,7 +96,7 @@ class Access:
         return (of_bucket is not None and of_bucket.asks_of_body) or any(policy.asks_of_body for _, policy in own)
 
     def was_checked(self, bucket: BucketInfo, looking: Callable[[], Awaitable[ObjectInfo]]) -> None:
-        """In place of `check_operation`: `may_always_read` has allowed it, and its object is being looked up."""
+        """In place of `check_operation`: `gateway.leave` has allowed it, and its object is being looked up."""
         self.bucket, self._looking = bucket, looking
 
     async def may_know(self, operation: Operation) -> None:
@@ -130,7 +130,7 @@ class Access:
             return _ROOT_MAY, ""
         context = await self._context_of(need, tags, of_bucket)
         request = Request(need.action, need.resource, caller.principal, context)
-        decision, why = _by_policies(caller, request, of_bucket, block)
+        decision, why = by_policies(caller, request, of_bucket, block)
         return decision if decision is not None else await self._by_acl(need), why
 
     async def _by_acl(self, need: Need) -> Decision:
@@ -138,7 +138,7 @@ class Access:
         right = acls.right_for(need.action)
         if right is None or need.bucket is None or need.made:
             return Decision()
-        of_bucket = _acl_of(await self._engine.get_bucket(need.bucket, fresh=False))
+        of_bucket = acl_of(await self._engine.get_bucket(need.bucket, fresh=False))
         if of_bucket is None:
             return Decision()
         signed = self.caller.principal is not None
@@ -190,7 +190,7 @@ class Access:
             if self.caller.is_root:
                 return _NO_POLICY  # the handler says what is missing
             raise
-        return _policy_of(bucket)
+        return policy_of(bucket)
 
     async def _context_of(
         self, need: Need, tags: Mapping[str, str] | None, of_bucket: Policy | None
@@ -240,39 +240,7 @@ class Access:
         return S3Error("AccessDenied", message)
 
 
-def may_always_read(
-    caller: Caller, operation: Operation, target: Target, headers: Mapping[str, str], bucket: BucketInfo, acl: str
-) -> bool:
-    """True: `Access` would allow this read of an object with this ACL, at any time and from anywhere."""
-    of_bucket, block = _policy_of(bucket)
-    if of_bucket is None and caller.is_root:
-        return True
-    own = (*caller.policies, *caller.limits)
-    if (of_bucket is not None and of_bucket.is_conditional) or any([policy.is_conditional for _, policy in own]):
-        return False
-    for need in needs(operation, target.bucket, target.key, target.query, headers):
-        decision, _ = _by_policies(caller, Request(need.action, need.resource, caller.principal, {}), of_bucket, block)
-        if decision is None:
-            right = acls.right_for(need.action)
-            if right is None or not right.of_object or _acl_of(bucket) is None:
-                return False
-            if not acls.permits(acl, right.permission, signed=caller.principal is not None):
-                return False
-        elif not decision.allowed:
-            return False
-    return True
-
-
-def may_always_know(caller: Caller, bucket: BucketInfo) -> bool:
-    """True: `Access.may_know` would pass. Only of one who `may_always_read` here, so that no policy has conditions."""
-    if caller.is_root:
-        return True
-    need = Need("s3:ListBucket", bucket.name)
-    decision, _ = _by_policies(caller, Request(need.action, need.resource, caller.principal, {}), *_policy_of(bucket))
-    return decision is not None and bool(decision.allowed)
-
-
-def _by_policies(
+def by_policies(
     caller: Caller, request: Request, of_bucket: Policy | None, block: PublicAccessBlock
 ) -> tuple[Decision | None, str]:
     """None: it is left to an ACL. And why not, if it is neither allowed nor denied."""
@@ -298,7 +266,7 @@ def _by_policies(
     return decision, "no statement of a policy of the user, the role or the bucket allows it"
 
 
-def _policy_of(bucket: BucketInfo) -> tuple[Policy | None, PublicAccessBlock]:
+def policy_of(bucket: BucketInfo) -> tuple[Policy | None, PublicAccessBlock]:
     raw = bucketconfig.get(bucket.config, BucketPolicy) if bucket.config else None
     if raw is None:
         return _NO_POLICY
@@ -306,7 +274,7 @@ def _policy_of(bucket: BucketInfo) -> tuple[Policy | None, PublicAccessBlock]:
     return policies.parse(raw.document, bucket.name), block
 
 
-def _acl_of(bucket: BucketInfo) -> str | None:
+def acl_of(bucket: BucketInfo) -> str | None:
     """What it grants. None: ACLs do not count in it, nor those of its objects."""
     block = bucketconfig.get(bucket.config, PublicAccessBlock)
     if not bucketconfig.ownership_of(bucket.config).has_acls or (block is not None and block.ignore_acls):

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 _VARIABLE = re.compile(r"\$\{([^},]+)(?:,\s*'([^']*)')?\}")
+_NOT_LITERAL = re.compile(r"[*?$]")
 _LITERALS = {"*": "*", "?": "?", "$": "$"}
 
 
@@ -20,34 +21,46 @@ def matches(
     """`variables`: by lower-case name; None: `${` means itself. A variable without a value matches nothing."""
     if variables is None or "${" not in pattern:
         return glob(pattern, ignore_case).match(text) is not None
-    pieces, at = [], 0
-    for found in _VARIABLE.finditer(pattern):
-        value = _value(found, variables)
-        if value is None:
-            return False
-        pieces += [_pieces(pattern[at : found.start()]), [re.escape(value)]]
-        at = found.end()
-    pieces.append(_pieces(pattern[at:]))
-    return _compile([piece for run in pieces for piece in run], ignore_case).match(text) is not None
+    parts = _parts(pattern, variables)
+    return parts is not None and _filled(parts, ignore_case).match(text) is not None
+
+
+def head(pattern: str) -> str:
+    """What all that it matches begins with, where case counts."""
+    return _NOT_LITERAL.split(pattern, maxsplit=1)[0]
 
 
 def expand(text: str, variables: Mapping[str, tuple[str, ...]] | None) -> str | None:
     """With variables replaced, where * and ? mean themselves. None: one has no value."""
     if variables is None or "${" not in text:
         return text
-    pieces, at = [], 0
-    for found in _VARIABLE.finditer(text):
-        value = _value(found, variables)
-        if value is None:
-            return None
-        pieces += [text[at : found.start()], value]
-        at = found.end()
-    return "".join((*pieces, text[at:]))
+    parts = _parts(text, variables)
+    return None if parts is None else "".join(parts)
 
 
 @lru_cache(maxsize=2048)
 def glob(pattern: str, ignore_case: bool = False) -> re.Pattern[str]:
     return _compile(_pieces(pattern), ignore_case)
+
+
+@lru_cache(maxsize=512)
+def _filled(parts: tuple[str, ...], ignore_case: bool) -> re.Pattern[str]:
+    pieces: list[str] = []
+    for index, part in enumerate(parts):
+        pieces += [re.escape(part)] if index % 2 else _pieces(part)
+    return _compile(pieces, ignore_case)
+
+
+def _parts(text: str, variables: Mapping[str, tuple[str, ...]]) -> tuple[str, ...] | None:
+    """What stands between variables, and their values, in turn. None: one has no value."""
+    parts, at = [], 0
+    for found in _VARIABLE.finditer(text):
+        value = _value(found, variables)
+        if value is None:
+            return None
+        parts += [text[at : found.start()], value]
+        at = found.end()
+    return (*parts, text[at:])
 
 
 def _value(found: re.Match[str], variables: Mapping[str, tuple[str, ...]]) -> str | None:

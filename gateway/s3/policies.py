@@ -12,13 +12,13 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, NamedTuple
 
 from gateway.s3.actions import ACTIONS
 from gateway.s3.errors import S3Error
-from gateway.s3.globs import glob, matches
-from gateway.s3.policy_conditions import Condition, holds, known_key, read_operator
+from gateway.s3.globs import glob, head, matches
+from gateway.s3.policy_conditions import Condition, holds, known_key, network, read_operator
 from objstore.model.identity import ACCOUNT, ROOT_ARN, Principal
 
 BYTES_MAX = 20 * 1024
@@ -77,25 +77,33 @@ class Statement:
         return all(holds(one, request.context, known) for one in self.conditions)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Policy:
+    """Every request asks, and it may have a hundred statements: what follows from it alone is worked out once."""
+
     statements: tuple[Statement, ...]
     variables: bool  # ${...} are replaced: since version 2012-10-17
 
-    @property
+    def near(self, resource: str) -> list[tuple[int, Statement]]:
+        """Statements with their numbers; those that are left out do not apply to it."""
+        return [numbered for heads, numbered in self._by_heads if resource.startswith(heads)]
+
+    @cached_property
+    def _by_heads(self) -> list[tuple[tuple[str, ...], tuple[int, Statement]]]:
+        return [
+            (("",) if one.not_resources else tuple(map(head, one.resources)), (number, one))
+            for number, one in enumerate(self.statements, 1)
+        ]
+
+    @cached_property
     def asks_for_tags(self) -> bool:
         """Whether a decision needs the tags that the object has."""
         return any(statement.asks_for_tags for statement in self.statements)
 
-    @property
+    @cached_property
     def asks_of_body(self) -> bool:
         """Whether a decision may need what some operations say in their bodies."""
         return any(one.key.startswith(_OF_BODIES) for statement in self.statements for one in statement.conditions)
-
-    @property
-    def is_conditional(self) -> bool:
-        """Whether a decision may depend on more than who does what to which resource."""
-        return any(one.conditions or any("${" in name for name in one.resources) for one in self.statements)
 
 
 class Decision(NamedTuple):
@@ -108,7 +116,7 @@ class Decision(NamedTuple):
 def decide(policies: Iterable[tuple[str, Policy]], request: Request) -> Decision:
     allowed = ""
     for name, policy in policies:
-        for number, statement in enumerate(policy.statements, 1):
+        for number, statement in policy.near(request.resource):
             if (allowed and statement.allows) or not statement.applies(request, policy.variables):
                 continue
             shown = f"statement {statement.sid or number} of {name}"
@@ -349,11 +357,11 @@ def _is_public(statement: Statement) -> bool:
     return not any(_narrows(condition) for condition in statement.conditions)
 
 
-def _is_narrow(network: ipaddress.IPv4Network | ipaddress.IPv6Network) -> bool:
+def _is_narrow(addresses: ipaddress.IPv4Network | ipaddress.IPv6Network) -> bool:
     """As AWS draws the line: no wider than /8 or /32, or private."""
-    if isinstance(network, ipaddress.IPv4Network):
-        return network.prefixlen >= 8
-    return network.prefixlen >= 32 or network.subnet_of(ipaddress.IPv6Network("fc00::/7"))
+    if isinstance(addresses, ipaddress.IPv4Network):
+        return addresses.prefixlen >= 8
+    return addresses.prefixlen >= 32 or addresses.subnet_of(ipaddress.IPv6Network("fc00::/7"))
 
 
 def _narrows(condition: Condition) -> bool:
@@ -364,5 +372,5 @@ def _narrows(condition: Condition) -> bool:
     if condition.key == "aws:userid" and "anonymous" in map(str.casefold, condition.values):
         return False
     if condition.operator.base == "IpAddress":
-        return all(_is_narrow(ipaddress.ip_network(value, strict=False)) for value in condition.values)
+        return all(_is_narrow(network(value)) for value in condition.values)
     return all("*" not in value and "?" not in value and "${" not in value for value in condition.values)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import NamedTuple
 
 from gateway.s3.globs import expand, matches
@@ -35,12 +36,30 @@ def _bool(wanted: str, found: str, _: Context | None) -> bool:
 
 
 def _in_network(wanted: str, found: str, _: Context | None) -> bool:
+    address = _address(found)
+    return address is not None and address in network(wanted)
+
+
+def network(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+    """Of a policy that was accepted. To read one takes a fifth of a small GET, and it may have a thousand."""
+    return (_kept_network if len(text) <= _NETWORK_CHARS_MAX else _network)(text)
+
+
+def _network(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+    return ipaddress.ip_network(text, strict=False)
+
+
+_NETWORK_CHARS_MAX = 64  # the name of a zone can make it as long as the policy
+_kept_network = lru_cache(maxsize=4096)(_network)
+
+
+@lru_cache(maxsize=256)
+def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
-        address = ipaddress.ip_address(found.partition("%")[0])
+        address = ipaddress.ip_address(text.partition("%")[0])
     except ValueError:
-        return False
-    mapped = getattr(address, "ipv4_mapped", None)
-    return (mapped or address) in ipaddress.ip_network(wanted, strict=False)
+        return None
+    return getattr(address, "ipv4_mapped", None) or address
 
 
 def _number(text: str) -> float:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
+from functools import lru_cache
 
 from gateway.s3 import tags
 from gateway.s3.errors import S3Error
@@ -23,6 +24,39 @@ _OF_HEADERS = {
     "x-amz-object-lock-mode": "s3:object-lock-mode",
     "x-amz-object-lock-retain-until-date": "s3:object-lock-retain-until-date",
 }
+_OF_CONNECTION = frozenset(("aws:sourceip", "aws:securetransport"))
+_STEADY = _OF_CONNECTION | {
+    *("aws:principalarn", "aws:principalaccount", "aws:principaltype", "aws:userid", "aws:username"),
+    *("aws:referer", "aws:useragent"),
+}
+
+
+class Unsteady(Exception):
+    """A policy asks for what may be different when the request comes again: the time, the tags of an object."""
+
+
+class SteadyContext(Mapping[str, tuple[str, ...]]):
+    """Only what is the same whenever this request comes from the same client, however it is signed. Raises Unsteady for
+    all other keys: so a decision that was reached holds whatever their values are. `make`: the whole context."""
+
+    def __init__(self, make: Callable[[], Mapping[str, tuple[str, ...]]]) -> None:
+        self._make = make
+        self._whole: Mapping[str, tuple[str, ...]] | None = None
+        self.was_asked_of_connection = False
+
+    def __getitem__(self, key: str) -> tuple[str, ...]:
+        if key not in _STEADY:
+            raise Unsteady
+        if self._whole is None:
+            self._whole = self._make()
+        self.was_asked_of_connection |= key in _OF_CONNECTION
+        return self._whole[key]
+
+    def __iter__(self) -> Iterator[str]:
+        raise Unsteady
+
+    def __len__(self) -> int:
+        raise Unsteady
 
 
 def request_context(
@@ -36,17 +70,15 @@ def request_context(
     now_ms: int,
     session: Session | None = None,
 ) -> dict[str, tuple[str, ...]]:
-    now = datetime.fromtimestamp(now_ms / 1000, UTC)
     found = {
         "aws:sourceip": remote,
         "aws:securetransport": "true" if secure else "false",
-        "aws:currenttime": now.strftime("%Y-%m-%dT%H:%M:%SZ"),
+        "aws:currenttime": _date(now_ms // 1000),
         "aws:epochtime": str(now_ms // 1000),
-        **_who(auth, principal, now),
+        **_who(auth, principal, now_ms),
     }
     if session is not None:
-        issued = datetime.fromtimestamp(session.issued_s, UTC)
-        found |= {"aws:tokenissuetime": issued.strftime("%Y-%m-%dT%H:%M:%SZ"), "aws:multifactorauthpresent": "false"}
+        found |= {"aws:tokenissuetime": _date(session.issued_s), "aws:multifactorauthpresent": "false"}
     for name in _OF_QUERY:
         if (value := query.get(name)) is not None:
             found["s3:" + name.lower()] = value
@@ -67,13 +99,18 @@ def request_context(
     return context
 
 
+@lru_cache(maxsize=64)
+def _date(seconds: int) -> str:
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
 def _copied(header: str) -> str:
     """As policies name it. The header may encode any letter, which must not lead past a Deny. S3Error."""
     source = copy_source(header)
     return f"{source.bucket}/{source.key}" + (f"?versionId={source.version_id}" if source.version_id else "")
 
 
-def _who(auth: Auth, principal: Principal | None, now: datetime) -> dict[str, str]:
+def _who(auth: Auth, principal: Principal | None, now_ms: int) -> dict[str, str]:
     if principal is None:
         return {"aws:principaltype": "Anonymous", "aws:userid": "anonymous"}
     found = {
@@ -87,8 +124,7 @@ def _who(auth: Auth, principal: Principal | None, now: datetime) -> dict[str, st
     if principal.user:
         found["aws:username"] = principal.user
     if auth.presigned and auth.date:  # the older signature does not say when it was made
-        signed = datetime.strptime(auth.date, "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
-        found["s3:signatureage"] = str(max(0, round((now - signed).total_seconds() * 1000)))
+        found["s3:signatureage"] = str(max(0, now_ms - 1000 * int(datetime.fromisoformat(auth.date).timestamp())))
     return found
 
 

@@ -273,17 +273,6 @@ def test_a_user_who_loses_a_right_loses_it_here(rig: Rig, is_read_anew: bool) ->
     assert [rig.ask(one).status for one in (new, request)] == [403, 403]
 
 
-def test_what_is_public_is_ready_unless_that_depends_on_circumstances(rig: Rig) -> None:
-    request = rig.request(f"{rig.world.url}/mine/x")
-    set_policy(rig.s3, "Allow")
-    assert rig.becomes_ready(request)
-    set_policy(rig.s3, "Allow", Condition={"IpAddress": {"aws:SourceIp": "127.0.0.1/32"}})
-    assert not rig.becomes_ready(request)
-    set_policy(rig.s3, "Allow", Resource="arn:aws:s3:::mine/${aws:SourceIp}")
-    rig.s3.put_object(Bucket="mine", Key="127.0.0.1", Body=b"yours")
-    assert not rig.becomes_ready(rig.request(f"{rig.world.url}/mine/127.0.0.1"))
-
-
 def test_what_is_encrypted_or_long_or_comes_with_a_body_is_handled(rig: Rig) -> None:
     assert not rig.becomes_ready(rig.request(more="Content-Length: 2\r\n") + b"ab")
     assert not rig.gateway.running._server.gateway._ready._answers, "its head alone would be taken for all of it"

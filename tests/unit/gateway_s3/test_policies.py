@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from fnmatch import translate
+from itertools import product
 from re import DOTALL, compile
 from typing import Any
 
@@ -47,6 +48,18 @@ def test_a_value_never_acts_as_a_pattern(value: str) -> None:
     variables = {"aws:username": (value,)}
     assert matches("home/${aws:username}/*", f"home/{value}/x", variables)
     assert matches("${aws:username}", "other", variables) == (value == "other")
+
+
+@pytest.mark.parametrize("element", ["Resource", "NotResource"])
+@pytest.mark.parametrize("version", ["2008-10-17", "2012-10-17"])
+def test_no_statement_that_applies_is_passed_over(element: str, version: str) -> None:
+    for pattern in map("".join, product(["", "a", "*", "?", "$", "${*}", "${aws:username}"], repeat=2)):
+        said = {"Effect": "Deny", "Action": "s3:*", element: ["arn:aws:s3:::other/*", f"arn:aws:s3:::b/{pattern}"]}
+        policy = parse(document(statement(Resource="arn:aws:s3:::other"), said, version=version))
+        for key in map("".join, product(["", "a", "b", "*", "$"], repeat=2)):
+            request = Request("s3:GetObject", f"arn:aws:s3:::b/{key}", ANN, {"aws:username": ("b",)})
+            applies = policy.statements[1].applies(request, policy.variables)
+            assert decide([("it", policy)], request) == Decision(denied="statement 2 of it" if applies else "")
 
 
 def test_many_stars_take_no_time_to_fail() -> None:
