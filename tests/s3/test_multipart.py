@@ -13,6 +13,8 @@ import pytest
 from gateway.handlers import multipart
 from gateway.s3.bodies import CompletePart, parse_complete
 from tests.s3.errors import error_code, status_of
+from tests.s3.rig import Rig
+from tests.s3.rig import rig as rig
 from tests.s3.wire import Wire
 
 MIN = 5 * 1024 * 1024
@@ -236,9 +238,7 @@ def test_complete_reads_the_parts_that_it_names_and_lists_none(
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == FIRST + FIRST + LAST
 
 
-def test_others_get_their_turns_while_a_long_completion_is_read(
-    s3: Any, bucket: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_others_get_their_turns_while_a_long_completion_is_read(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     turns: list[object] = []
     waiting: list[int] = []
 
@@ -250,6 +250,6 @@ def test_others_get_their_turns_while_a_long_completion_is_read(
 
     monkeypatch.setattr(multipart, "parse_complete", watched)
     parts = [{"PartNumber": number, "ETag": "ab"} for number in range(1, 1001)]
-    with pytest.raises(s3.exceptions.ClientError, match="part 1 was not uploaded"):
-        s3.complete_multipart_upload(**begin(s3, bucket), MultipartUpload={"Parts": parts})
+    with pytest.raises(rig.s3.exceptions.ClientError, match="part 1 was not uploaded"):
+        rig.s3.complete_multipart_upload(**begin(rig.s3, "mine"), MultipartUpload={"Parts": parts})
     assert len(waiting) == 1000 and max(waiting) < multipart.PARTS_IN_A_TURN
