@@ -6,7 +6,6 @@ Who writes or reads an object is told by the rules as they are in memory, which 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
 from aiohttp import web
 
@@ -65,9 +64,8 @@ def _day_ms(call: Call) -> int:
     return call.settings.lifecycle_day_ms
 
 
-def _rules(bucket: BucketInfo | None, key: str) -> Sequence[LifecycleRule]:
-    found = bucketconfig.get(bucket.config, BucketLifecycle) if bucket is not None and bucket.config else None
-    return found.naming(key) if found is not None else ()
+def _rules(bucket: BucketInfo | None, key: str) -> tuple[LifecycleRule, ...]:
+    return bucketconfig.lifecycle_rules(bucket.config, key) if bucket is not None and bucket.config else ()
 
 
 async def _bucket(call: Call) -> BucketInfo | None:

@@ -119,7 +119,8 @@ class _Builder:
             self._elements_left = self._elements_max
         self._elements_left -= 1
         if self._elements_left < 0:
-            raise XMLError("there are too many elements")
+            within = f"one element of {self.root.name}" if self._of_each_child else "the document"
+            raise XMLError(f"there are too many elements: {within} may have {self._elements_max}")
         if self._open:
             self._open[-1].children.append(node)
         elif node.name == self.root.name:
@@ -156,7 +157,7 @@ def children(body: bytes, root: str, *, size_max: int, elements_max: int) -> Ite
     since = 0
     for at in range(0, len(body) + 1, PIECE_BYTES):
         if at - since > CHILD_BYTES_MAX:
-            raise XMLError(f"no element of {root} ends within {CHILD_BYTES_MAX} bytes")
+            raise XMLError(f"no element of {root} ends within {CHILD_BYTES_MAX} bytes; leave out blanks and comments")
         _feed(parser, body[at : at + PIECE_BYTES], is_last=at + PIECE_BYTES > len(body))
         if whole := builder.take_whole_children():
             since = at + PIECE_BYTES

@@ -24,6 +24,7 @@ from objstore.lifecycle.acting import Intent, change_of, done_of
 from objstore.lifecycle.rules import due, may_be_due
 from objstore.lifecycle.settings import LifecycleSettings
 from objstore.model import bucketconfig, limits
+from objstore.model.bucketconfig import lifecycle_rules
 from objstore.model.context import current_origin
 from objstore.model.errors import NoSuchBucket, NoSuchUpload, ObjstoreError
 from objstore.model.ids import uuid7
@@ -203,7 +204,9 @@ class _Page:
             try:
                 if at.uploads:
                     await self._upload(bucket, item[0], entry, now_ms)
-                elif may_be_due(key := item[0].decode(), entry, _naming(bucket, key), now_ms, self._day_ms):
+                elif may_be_due(
+                    key := item[0].decode(), entry, lifecycle_rules(bucket.config, key), now_ms, self._day_ms
+                ):
                     await self._object(bucket, key, now_ms)
             except ObjstoreError as error:
                 self.done = self.done.plus(Done(errors=1))
@@ -220,7 +223,9 @@ class _Page:
         self.looked += 1
         register = RegisterKey(bucket.id, Space.OBJECT, key.encode())
         state = state_of(body_of(await self._engine.registers.read(register)))
-        seen = due(key, state, _naming(bucket, key), now_ms, self._day_ms, versioned=bool(bucket.versioning))
+        seen = due(
+            key, state, lifecycle_rules(bucket.config, key), now_ms, self._day_ms, versioned=bool(bucket.versioning)
+        )
         if not seen:
             return
         fresh = await self._engine.get_bucket(self.name)  # what was configured until now is obeyed
@@ -229,7 +234,7 @@ class _Page:
         intent = Intent(
             key,
             tuple(seen),
-            _naming(fresh, key),
+            lifecycle_rules(fresh.config, key),
             bool(fresh.versioning),
             self._marker(fresh.versioning, now_ms),
             announcement(fresh.config, self.name, key, current_origin(), fresh.versioning),
@@ -263,7 +268,7 @@ class _Page:
         self.done = self.done.plus(Done(aborted=1))
 
     def _is_abandoned(self, bucket: BucketInfo, key: str, entry: ListEntry, now_ms: int) -> bool:
-        end = abortion(_naming(bucket, key), key, entry.modified_ms, self._day_ms)
+        end = abortion(lifecycle_rules(bucket.config, key), key, entry.modified_ms, self._day_ms)
         return end is not None and end.at_ms <= now_ms
 
 
@@ -282,11 +287,6 @@ def _behind(name: str) -> Cursor:
 def _ends(rule: LifecycleRule) -> bool:
     """It ends versions."""
     return bool(rule.days or rule.noncurrent_days or rule.lone_marker) or rule.date_ms is not None
-
-
-def _naming(bucket: BucketInfo, key: str) -> tuple[LifecycleRule, ...]:
-    found = bucketconfig.get(bucket.config, BucketLifecycle)
-    return tuple(found.naming(key)) if found is not None else ()
 
 
 def _rules(bucket: BucketInfo) -> tuple[LifecycleRule, ...]:

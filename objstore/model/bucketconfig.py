@@ -12,7 +12,7 @@ from objstore.model.cors import BucketCors
 from objstore.model.encryption import BucketEncryption
 from objstore.model.identity import BucketAcl, BucketOwnership, BucketPolicy, PublicAccessBlock
 from objstore.model.inventory import BucketInventory
-from objstore.model.lifecycle import BucketLifecycle
+from objstore.model.lifecycle import BucketLifecycle, LifecycleRule
 from objstore.model.locking import BucketLock
 from objstore.model.notification import BucketNotification
 from objstore.model.origin import Origin
@@ -68,6 +68,12 @@ def without(state: BucketState, kind: type[msgspec.Struct]) -> BucketState:
 
 def ownership_of(config: Mapping[str, bytes]) -> BucketOwnership:
     return get(config, BucketOwnership) or BucketOwnership()
+
+
+def lifecycle_rules(config: Mapping[str, bytes], key: str) -> tuple[LifecycleRule, ...]:
+    """Those that name this key."""
+    found = get(config, BucketLifecycle)
+    return tuple(found.naming(key)) if found is not None else ()
 
 
 def migration_of(config: Mapping[str, bytes]) -> bytes:
