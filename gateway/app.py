@@ -24,7 +24,7 @@ from gateway.coming import Coming, PlainBody
 from gateway.handlers import HANDLERS, cors
 from gateway.handlers.access import Access
 from gateway.handlers.call import Call, Trace
-from gateway.handlers.callers import Client, authenticate
+from gateway.handlers.callers import Callers, Client
 from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empty, failure, shown_path, stamp
 from gateway.handlers.sts import answer as answer_sts
 from gateway.leave import Leaves
@@ -37,7 +37,6 @@ from gateway.s3.cors import ORIGIN
 from gateway.s3.errors import S3Error
 from gateway.s3.owners import check_expected_owner
 from gateway.s3.router import route
-from gateway.s3.sigv4 import SigningKeys
 from gateway.s3.target import collect_headers, effective_headers, parse_target
 from gateway.settings import GatewaySettings
 from gateway.sharing import Sharing
@@ -71,10 +70,10 @@ class Gateway:
         self.settings = settings
         self.draining = False
         self.traffic = Traffic(waiting=engine.admission.waiting)
-        self._signing_keys = SigningKeys()
-        self._plain = PlainRequests(settings, self._signing_keys)
+        self._callers = Callers(settings.keys, settings.identities)
+        self._plain = PlainRequests(self._callers, settings.domain)
         self._proxies = Proxies(settings.proxies)
-        self._ready = ReadyAnswers(engine, settings, Leaves(self._proxies))
+        self._ready = ReadyAnswers(engine, settings, self._callers, Leaves(self._proxies))
         self._request_numbers = count(int.from_bytes(settings.random.bytes(8)))
         self._busy: set[web.RequestHandler] = set()  # connections with a request in flight; one each
         self._strangers = 0  # requests in flight of whoever has not signed
@@ -251,21 +250,13 @@ class Gateway:
         self._need_place()
         if target.bucket is None and sts.is_for_sts(method, target, headers):
             with self._stranger():
-                return await answer_sts(request, trace, target, headers, settings, self._signing_keys)
+                return await answer_sts(request, trace, target, headers, settings, self._callers)
         if method == "OPTIONS":
             trace.operation = cors.PREFLIGHT
             return await cors.preflight(self.engine, target, headers)
         if ORIGIN in headers:
             trace.cors = await cors.headers_for(self.engine, target, method, headers)
-        auth, caller = await authenticate(
-            method,
-            target,
-            headers,
-            root=settings.keys,
-            identities=settings.identities,
-            keys=self._signing_keys,
-            now=now_ms / 1000,
-        )
+        auth, caller = await self._callers.authenticate(method, target, headers, now_ms / 1000)
         trace.mark.principal = auth.access_key
         all_headers = effective_headers(headers, target.query)
         signed = caller.principal is not None

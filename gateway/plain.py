@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from gateway.handlers.callers import NOBODY, Caller, known_caller
+from gateway.handlers.callers import NOBODY, Caller, Callers
 from gateway.s3 import encryption, sigv2
 from gateway.s3.cors import ORIGIN
 from gateway.s3.errors import S3Error
@@ -31,7 +31,6 @@ from gateway.s3.sigv4 import (
     TOKEN,
     Auth,
     Claim,
-    SigningKeys,
     anonymous,
     check_claim,
     check_time,
@@ -39,7 +38,6 @@ from gateway.s3.sigv4 import (
     read_claim,
 )
 from gateway.s3.target import SIGNATURE, Query, Target, effective_headers, parse_target
-from gateway.settings import GatewaySettings
 
 OPERATIONS: Final = (
     Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.PUT_OBJECT, Operation.DELETE_OBJECT, Operation.UPLOAD_PART,
@@ -86,9 +84,9 @@ class _Form(msgspec.Struct, frozen=True):
 class PlainRequests:
     """Of one process."""
 
-    def __init__(self, settings: GatewaySettings, keys: SigningKeys) -> None:
-        self._settings = settings
-        self._keys = keys
+    def __init__(self, callers: Callers, domain: str | None) -> None:
+        self._callers = callers
+        self._domain = domain
         self._forms: dict[tuple[str, ...], _Form] = {}
 
     def read(self, head: bytes, now: float) -> Reading | None:
@@ -111,7 +109,7 @@ class PlainRequests:
         if form is None:
             return None
         headers, claim = {**form.headers, **own} if own else form.headers, form.claim
-        _, _, bucket, key, virtual_host, _ = parse_target(path, headers["host"], self._settings.domain)
+        _, _, bucket, key, virtual_host, _ = parse_target(path, headers["host"], self._domain)
         if bucket is None:
             return None
         check_bucket_name(bucket)
@@ -127,12 +125,12 @@ class PlainRequests:
         if claim is None:
             auth, caller = anonymous(headers), NOBODY
         else:
-            found = known_caller(claim.credential.access_key, self._settings.keys, self._settings.identities)
+            found = self._callers.peek(claim.credential.access_key)
             if found is None:
                 return None
             check_time(claim, now)
             claim = msgspec.structs.replace(claim, signature=signature)
-            auth, caller = check_claim(method, target, headers, claim, found.secret, self._keys), found
+            auth, caller = check_claim(method, target, headers, claim, found.secret, self._callers.keys), found
         if known is None and len(form.query.pairs) + len(form.headers) <= _FIELDS_MAX:
             if len(self._forms) >= FORMS_MAX:
                 self._forms.clear()

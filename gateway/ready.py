@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from gateway.handlers.callers import NOBODY, Caller, Client, known_caller
+from gateway.handlers.callers import NOBODY, Caller, Callers, Client
 from gateway.handlers.downloads import WHOLE_BYTES_MAX
 from gateway.handlers.lifecycle import expiration_in
 from gateway.handlers.responses import SERVER, XML_TYPE, shown_path
@@ -99,9 +99,10 @@ class Looking:
 class ReadyAnswers:
     """Of one process. A `request` is all that has come since the last one ended."""
 
-    def __init__(self, engine: Engine, settings: GatewaySettings, leaves: Leaves) -> None:
+    def __init__(self, engine: Engine, settings: GatewaySettings, callers: Callers, leaves: Leaves) -> None:
         self._engine = engine
         self._settings = settings
+        self._callers = callers
         self._leaves = leaves
         self._comers = Comers()
         self._gists = Comers()
@@ -131,7 +132,7 @@ class ReadyAnswers:
             check_time(answer.auth, now_ms / 1000)
         except S3Error:
             return False
-        return known_caller(answer.auth.access_key, self._settings.keys, self._settings.identities) is answer.caller
+        return self._callers.peek(answer.auth.access_key) is answer.caller
 
     def make(
         self, request: bytes, asked: Reading, peer: Client, now_ms: int, *, may_wait: bool

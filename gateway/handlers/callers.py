@@ -17,6 +17,7 @@ from gateway.port import IdentityStore
 from gateway.s3 import policies, sigv2
 from gateway.s3.errors import S3Error
 from gateway.s3.policies import Policy
+from gateway.s3.signature_faults import Searches
 from gateway.s3.sigv4 import (
     S3,
     TOKEN,
@@ -32,6 +33,7 @@ from gateway.s3.sigv4 import (
 from gateway.s3.target import Target
 from objstore.model.identity import BUILT_IN, Identity, Principal, Session
 
+CALLERS_MAX = 1024  # that are at hand, with their keys; any other costs a little more
 ROOT = Principal()
 _ALL_OF_ROOT = (("the root of the account", policies.parse(BUILT_IN["admin"])),)
 
@@ -64,29 +66,39 @@ class Caller:
 NOBODY = Caller(None)
 
 
-async def authenticate(
-    method: str,
-    target: Target,
-    headers: Mapping[str, str],
-    *,
-    root: Mapping[str, str],
-    identities: IdentityStore | None,
-    keys: SigningKeys,
-    now: float,
-    service: Service = S3,
-) -> tuple[Auth, Caller]:
-    """S3Error."""
-    if is_anonymous(target, headers):
-        if headers.get(TOKEN) or TOKEN_IN_QUERY in target.query:
-            raise S3Error("InvalidToken")
-        return anonymous(headers), NOBODY
-    if service is S3 and sigv2.is_signed(target, headers):
-        old = sigv2.read_claim(target, headers, now)
-        secret, caller = await secret_of(old.access_key, old.token, root, identities, now)
-        return sigv2.check_claim(method, target, headers, old, secret), caller
-    claim = read_claim(target, headers, now, service)
-    secret, caller = await secret_of(claim.credential.access_key, claim.token, root, identities, now)
-    return check_claim(method, target, headers, claim, secret, keys), caller
+class Callers:
+    """Of one process. `root`: secrets by access key. All `now` are Unix seconds."""
+
+    def __init__(self, root: Mapping[str, str], identities: IdentityStore | None) -> None:
+        self._root = root
+        self._identities = identities
+        self._searches = Searches()
+        self.keys = SigningKeys(CALLERS_MAX)
+
+    async def authenticate(
+        self, method: str, target: Target, headers: Mapping[str, str], now: float, service: Service = S3
+    ) -> tuple[Auth, Caller]:
+        """S3Error."""
+        if is_anonymous(target, headers):
+            if headers.get(TOKEN) or TOKEN_IN_QUERY in target.query:
+                raise S3Error("InvalidToken")
+            return anonymous(headers), NOBODY
+        if service is S3 and sigv2.is_signed(target, headers):
+            old = sigv2.read_claim(target, headers, now)
+            secret, caller = await secret_of(old.access_key, old.token, self._root, self._identities, now)
+            return sigv2.check_claim(method, target, headers, old, secret), caller
+        claim = read_claim(target, headers, now, service)
+        secret, caller = await secret_of(claim.credential.access_key, claim.token, self._root, self._identities, now)
+        return check_claim(method, target, headers, claim, secret, self.keys, lambda: self._searches.take(now)), caller
+
+    def peek(self, access_key: str) -> Caller | None:
+        """Who is behind a key, if that is known without waiting and in order: as a rule the very object that
+        `secret_of` gave, while nothing has changed."""
+        secret = self._root.get(access_key)
+        if secret is not None:
+            return _root(secret)
+        found = self._identities.peek(access_key) if self._identities is not None else None
+        return None if found is None else _user(found)
 
 
 @lru_cache(maxsize=64)
@@ -94,19 +106,9 @@ def _root(secret: str) -> Caller:
     return Caller(ROOT, secret=secret)
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=CALLERS_MAX)
 def _user(found: Identity) -> Caller:
     return Caller(Principal(found.user), _read(found.policies), secret=found.secret)
-
-
-def known_caller(access_key: str, root: Mapping[str, str], identities: IdentityStore | None) -> Caller | None:
-    """Who is behind a permanent key, if that is known without waiting: as a rule the very object that `secret_of` gave,
-    while nothing has changed."""
-    secret = root.get(access_key)
-    if secret is not None:
-        return _root(secret)
-    found = identities.peek(access_key) if identities is not None else None
-    return None if found is None else _user(found)
 
 
 async def secret_of(

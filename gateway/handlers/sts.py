@@ -15,14 +15,14 @@ from aiohttp import web
 
 from gateway.handlers.bodies import incoming
 from gateway.handlers.call import Trace
-from gateway.handlers.callers import Caller, Client, authenticate
+from gateway.handlers.callers import Caller, Callers, Client
 from gateway.handlers.responses import as_s3_error
 from gateway.port import IdentityStore
 from gateway.s3 import policies, sts
 from gateway.s3.errors import S3Error
 from gateway.s3.policies import Request
 from gateway.s3.policy_context import request_context
-from gateway.s3.sigv4 import Auth, SigningKeys
+from gateway.s3.sigv4 import Auth
 from gateway.s3.target import Target
 from gateway.settings import GatewaySettings
 from objstore.model.identity import Principal, Session
@@ -39,11 +39,11 @@ async def answer(
     target: Target,
     headers: Mapping[str, str],
     settings: GatewaySettings,
-    keys: SigningKeys,
+    callers: Callers,
 ) -> web.StreamResponse:
     trace.operation = OPERATION
     try:
-        status, document = 200, await _answer(request, trace, target, headers, settings, keys)
+        status, document = 200, await _answer(request, trace, target, headers, settings, callers)
     except Exception as error:  # noqa: BLE001  every failure has the form of this protocol
         fault = error if isinstance(error, sts.Fault) else sts.from_s3(as_s3_error(error, trace))
         trace.error = fault.code
@@ -58,7 +58,7 @@ async def _answer(
     target: Target,
     headers: Mapping[str, str],
     settings: GatewaySettings,
-    keys: SigningKeys,
+    callers: Callers,
 ) -> bytes:
     body = bytearray()
     async for data in incoming(request, trace, settings):
@@ -67,16 +67,7 @@ async def _answer(
             raise S3Error("EntityTooLarge")
     fields = sts.fields_of(target, bytes(body))
     now_ms = settings.clock.wall_ms()
-    auth, caller = await authenticate(
-        request.method,
-        target,
-        headers,
-        root=settings.keys,
-        identities=settings.identities,
-        keys=keys,
-        now=now_ms / 1000,
-        service=sts.service(bytes(body)),
-    )
+    auth, caller = await callers.authenticate(request.method, target, headers, now_ms / 1000, sts.service(bytes(body)))
     trace.mark.principal = auth.access_key
     if caller.principal is None:
         raise sts.Fault("MissingAuthenticationToken", 403, "Request is missing Authentication Token")

@@ -3,7 +3,8 @@
 After a wrong secret key the usual reasons are a proxy that rewrites a signed header, and a client that encodes the path
 or the query in its own way. What is said here is known to whoever made the signature: it fits only what was signed
 with the secret itself. Of the secret only such variants are tried that contain it whole, so that nobody can find it
-piece by piece. Only for a request that is refused, and bounded: by the number of tries, fewer for a long request.
+piece by piece. Only for a request that is refused, and bounded: by the number of tries, fewer for a long request, and
+by the number of searches in a second: each costs as much as dozens of reads, and needs no secret.
 """
 
 from __future__ import annotations
@@ -20,8 +21,13 @@ from gateway.s3.canonical import Canonical, signed_by, signing_key, string_to_si
 from gateway.s3.errors import S3Error
 from gateway.s3.target import percent_decode, percent_encode
 
+SEARCHES_PER_S = 10
 TRIES_MAX = 160
 BYTES_MAX = 400_000  # of canonical requests, over all tries
+NOT_SEARCHED = (
+    "So many signatures fail here just now that the cause of this one was not looked for. Check the secret key; if it "
+    "is right, compare CanonicalRequest with the one of the client, or send the request again later."
+)
 _PAIR_BYTES = 100  # what a parameter of the query costs beside its bytes: it is encoded and sorted again
 _EMPTY = hashlib.sha256(b"").hexdigest()
 _UNSIGNED = "UNSIGNED-PAYLOAD"
@@ -61,6 +67,20 @@ class Signature(NamedTuple):
 
     def to_sign(self, request: Canonical) -> str:
         return string_to_sign(self.date, self.scope, request.text())
+
+
+class Searches:
+    """How many of `explain` one process has made in this second."""
+
+    def __init__(self) -> None:
+        self._second = self._made = 0
+
+    def take(self, now: float) -> bool:
+        """Whether another may be made. `now`: seconds, of a clock that may jump."""
+        if int(now) != self._second:
+            self._second, self._made = int(now), 0
+        self._made += 1
+        return self._made <= SEARCHES_PER_S
 
 
 def explain(request: Canonical, signature: Signature, path: str) -> str:

@@ -23,7 +23,7 @@ import msgspec
 
 from gateway.s3.canonical import ALGORITHM, Canonical, canonical_text, signed_by, signing_key, string_to_sign
 from gateway.s3.errors import S3Error
-from gateway.s3.signature_faults import Signature, explain
+from gateway.s3.signature_faults import NOT_SEARCHED, Signature, explain
 from gateway.s3.target import ALGORITHM_PARAMETER, SIGNATURE, Target, canonical_path
 
 SKEW_S = 15 * 60
@@ -165,7 +165,7 @@ def verify(
     claim = read_claim(target, headers, now)
     if claim.token is not None:  # the secret of a session stands in its token
         raise S3Error("InvalidToken")
-    return check_claim(method, target, headers, claim, secret_of(claim.credential.access_key), keys)
+    return check_claim(method, target, headers, claim, secret_of(claim.credential.access_key), keys, lambda: True)
 
 
 def is_anonymous(target: Target, headers: Mapping[str, str]) -> bool:
@@ -192,9 +192,10 @@ def read_claim(target: Target, headers: Mapping[str, str], now: float, service: 
 
 
 def check_claim(
-    method: str, target: Target, headers: Mapping[str, str], claim: Claim, secret: str | None, keys: SigningKeys
-) -> Auth:
-    """`secret` None: the access key is not known."""
+    method: str, target: Target, headers: Mapping[str, str], claim: Claim, secret: str | None, keys: SigningKeys,
+    may_search: Callable[[], bool] | None = None,
+) -> Auth:  # fmt: skip
+    """`secret` None: the access key is not known. `may_search`: for the cause of a mismatch; None: nobody is told."""
     if secret is None:
         raise S3Error("InvalidAccessKeyId", extra={"AWSAccessKeyId": claim.credential.access_key})
     mode = _MODES.get(claim.payload, PayloadMode.HASHED)
@@ -204,9 +205,11 @@ def check_claim(
     scope = claim.credential.scope
     to_sign = string_to_sign(claim.date, scope, canonical)
     if not signed_by(key, to_sign, claim.signature):
+        if may_search is None:
+            raise S3Error("SignatureDoesNotMatch")
         query = tuple(pair for pair in target.query.pairs if pair[0] != SIGNATURE)
         request = Canonical(method, path, query, headers, claim.signed_headers, claim.payload)
-        raise _mismatch(claim, request, to_sign, secret, target.path)
+        raise _mismatch(claim, request, to_sign, secret, target.path, may_search())
     return Auth(
         claim.credential.access_key,
         mode,
@@ -324,7 +327,10 @@ def _missing(code: str, name: str) -> S3Error:
 def _names(code: str, names: str) -> tuple[str, ...]:
     if names != names.lower():
         raise S3Error(code, "SignedHeaders must be lower case names separated by ';'.")
-    return tuple(names.split(";"))
+    found = tuple(names.split(";"))
+    if len(set(found)) < len(found):  # 30 KB of a request could so make 100 MB of its canonical form
+        raise S3Error(code, "SignedHeaders names a header more than once; name it once, and join its values by ','.")
+    return found
 
 
 @lru_cache(maxsize=256)
@@ -437,7 +443,7 @@ def payload_mode(payload: str, *, strict: bool = True) -> PayloadMode:
     raise S3Error("InvalidArgument", f"x-amz-content-sha256 must be {known}, or a valid sha256 value.", extra=extra)
 
 
-def _mismatch(claim: Claim, canonical: Canonical, to_sign: str, secret: str, path: str) -> S3Error:
+def _mismatch(claim: Claim, canonical: Canonical, to_sign: str, secret: str, path: str, is_searched: bool) -> S3Error:
     credential, text = claim.credential, canonical.text()
     made = Signature(
         secret,
@@ -455,7 +461,7 @@ def _mismatch(claim: Claim, canonical: Canonical, to_sign: str, secret: str, pat
         "StringToSignBytes": _hex(to_sign),
         "CanonicalRequest": text,
         "CanonicalRequestBytes": _hex(text),
-        "Hint": explain(canonical, made, path),
+        "Hint": explain(canonical, made, path) if is_searched else NOT_SEARCHED,
     }
     return S3Error("SignatureDoesNotMatch", extra=extra)
 

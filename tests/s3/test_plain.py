@@ -22,9 +22,8 @@ from hypothesis import settings as examples
 from hypothesis import strategies as st
 
 from gateway import plain
-from gateway.handlers.callers import authenticate
+from gateway.handlers.callers import Callers
 from gateway.s3.router import route
-from gateway.s3.sigv4 import SigningKeys
 from gateway.s3.target import collect_headers, effective_headers, parse_target
 from objstore.adapters.clock import SystemClock
 from objstore.adapters.randomness import SystemRandom
@@ -154,7 +153,7 @@ def raw(url: str, more: str = "") -> bytes:
 
 
 def test_forms_are_bounded_and_hold_no_secret_of_a_client(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    reads = plain.PlainRequests(settings(identities=world.identities), SigningKeys())
+    reads = plain.PlainRequests(Callers(world.keys, world.identities), None)
     sts = boto3.client(
         "sts", endpoint_url=world.url, region_name=REGION,
         aws_access_key_id=ACCESS_KEY, aws_secret_access_key=SECRET_KEY,
@@ -207,8 +206,8 @@ PIECES = (
 def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     which: int, edits: list[tuple[int, int, bytes]]
 ) -> None:
-    request, chosen, keys = plain_requests()[which], settings(), SigningKeys()
-    reads, now = plain.PlainRequests(chosen, keys), time.time()
+    request, callers = plain_requests()[which], Callers(settings().keys, None)
+    reads, now = plain.PlainRequests(callers, None), time.time()
     assert reads.read(request, now) is not None
     for place, length, piece in edits:  # every other one at the end of a line, or of all
         ends = [at for at in range(len(request) + 1) if request[at : at + 1] in (b"\r", b"")]
@@ -229,8 +228,7 @@ def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     )
     headers = collect_headers(message.raw_headers)
     target = parse_target(message.path, headers["host"], None)
-    asking = authenticate(message.method, target, headers, root=chosen.keys, identities=None, keys=keys, now=now)
-    auth, caller = asyncio.run(asking)
+    auth, caller = asyncio.run(callers.authenticate(message.method, target, headers, now))
     all_headers = effective_headers(headers, target.query)
     operation = route(message.method, target.bucket, target.key, target.query, all_headers, signed=bool(auth.date))
     assert (said.method, said.auth, said.caller, said.operation) == (message.method, auth, caller, operation)
