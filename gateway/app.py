@@ -23,7 +23,7 @@ from gateway import access_log, coming, pages
 from gateway.coming import Coming, PlainBody
 from gateway.handlers import HANDLERS, cors
 from gateway.handlers.access import Access
-from gateway.handlers.call import Call, Trace
+from gateway.handlers.call import Call, Manner, Trace
 from gateway.handlers.callers import Callers, Client
 from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empty, failure, shown_path, stamp
 from gateway.handlers.sts import answer as answer_sts
@@ -51,6 +51,10 @@ CLIENT_GONE = "ClientGone"  # in the log only
 _KNOWN = nullcontext()
 
 _Source = web.BaseRequest | PlainBody  # see `Call`
+
+
+class Last(bytes):
+    """A whole response after which its connection ends."""
 
 
 class Begun(msgspec.Struct, frozen=True):
@@ -187,7 +191,7 @@ class Gateway:
             answer.operation, answer.status, seconds=seconds, bytes_out=answer.length,
             error=answer.error.code if answer.error is not None else "",
         )  # fmt: skip
-        return response
+        return response if answer.stays else Last(response)
 
     async def handle(self, request: web.BaseRequest, begun: Begun | None = None) -> web.StreamResponse:
         """`begun`: what `at_once` has made of this request. Never raises, except cancellation."""
@@ -216,6 +220,8 @@ class Gateway:
                     asked, looking = begun.asked, begun.looking
                     trace.started, trace.awaits_continue = begun.began, "expect" in asked.headers
                     self._need_place()
+                    if ORIGIN in asked.headers:
+                        trace.cors = await cors.headers_for(self.engine, asked.target, asked.method, asked.headers)
                     response = await self._answer(connection, source, trace, asked, clock.wall_ms(), looking)
             except Exception as error:  # noqa: BLE001  the root of the request: everything unforeseen is logged there
                 response = self._failed(connection, trace, error)
@@ -261,7 +267,9 @@ class Gateway:
         all_headers = effective_headers(headers, target.query)
         signed = caller.principal is not None
         operation = route(method, target.bucket, target.key, target.query, all_headers, signed=signed)
-        asked = Reading(method, target, all_headers, auth, caller, operation)
+        asked = Reading(
+            method, target, all_headers, auth, caller, operation, Manner(request.version, request.keep_alive)
+        )
         return await self._answer(request.protocol, request, trace, asked, now_ms)
 
     @contextmanager
@@ -295,7 +303,19 @@ class Gateway:
                 await access.check_operation(operation)
             else:
                 access.was_checked(looking.bucket, looking.result)
-            call = Call(self.engine, self.settings, connection, source, trace, target, headers, auth, operation, access)
+            call = Call(
+                self.engine,
+                self.settings,
+                connection,
+                source,
+                trace,
+                target,
+                headers,
+                auth,
+                operation,
+                access,
+                asked.manner,
+            )
             try:
                 return await HANDLERS[operation](call)
             except NoSuchKey:

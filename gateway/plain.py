@@ -1,11 +1,11 @@
 """Plain requests: those that come by the thousand (`OPERATIONS`), understood and authenticated without parser.
 
-Plain is a whole head of HTTP/1.1 in visible ASCII, with no header twice and none that bears on body or connection, but
-for the length and the `Expect` of a PUT: what every parser reads alike. It is not signed, or with a permanent key.
+Plain is a whole head of HTTP/1.1 or 1.0 in visible ASCII, with no header twice and none that bears on body or
+connection, but for one word in `Connection`, and the length and the `Expect` of a PUT: what every parser reads alike.
 Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`), by the
 same functions.
 
-Requests that one client has signed in one second often differ only in path, signature, id of the call, range and
+Requests that one client has signed in one second often differ only in path, signature, ids of the call, range and
 ETags. All else, their *form*, is read once. With range and ETags, and without the time of signing, it is their *gist*,
 which stays the same from second to second.
 """
@@ -17,10 +17,11 @@ from collections.abc import Mapping
 from typing import Final
 
 import msgspec
+from aiohttp import HttpVersion10, HttpVersion11
 
+from gateway.handlers.call import Manner
 from gateway.handlers.callers import NOBODY, Caller, Callers
 from gateway.s3 import encryption, sigv2
-from gateway.s3.cors import ORIGIN
 from gateway.s3.errors import S3Error
 from gateway.s3.names import check_bucket_name, check_key
 from gateway.s3.operations import Operation
@@ -29,6 +30,7 @@ from gateway.s3.reads import check_stranger
 from gateway.s3.router import route
 from gateway.s3.sigv4 import (
     TOKEN,
+    TOKEN_IN_QUERY,
     Auth,
     Claim,
     anonymous,
@@ -45,11 +47,13 @@ OPERATIONS: Final = (
     Operation.GET_BUCKET_LOCATION,
 )  # fmt: skip
 FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
-CALL_ID: Final = "amz-sdk-invocation-id"  # SDKs number their calls, and some sign the number
+# SDKs number their calls, and some sign the number; proxies, CDNs and tracers add theirs. Nothing here reads one.
+CALL_IDS: Final = ("amz-sdk-invocation-id", "x-request-id", "traceparent", "x-amzn-trace-id", "cf-ray", "x-varnish")
 
 _PARTS: Final = re.compile(r"(GET|HEAD|PUT|DELETE) (/[!$->@-~]*)")  # no space, '"', '#' or '?' in the path
-_REST: Final = re.compile(r"(\?[!$-~]*)? HTTP/1\.1((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
-_OWN: Final = re.compile(rf"\r\n((?ai:{CALL_ID}|range|if-match|if-none-match)): ([!-~]+)(?=\r)")  # no form reads these
+_REST: Final = re.compile(r"(\?[!$-~]*)? HTTP/(1\.[01])((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
+_OWN_NAMES: Final = "|".join((*CALL_IDS, "range", "if-match", "if-none-match"))  # no form reads these
+_OWN: Final = re.compile(rf"\r\n((?ai:{_OWN_NAMES})): ([!-~]+)(?=\r)")
 _GAP: Final = "-"  # in the place of their values
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
@@ -57,7 +61,15 @@ _SIGNATURE_CHARS: Final = 64
 _OF_THE_MOMENT: Final = frozenset(("X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", SIGNATURE))  # parameters,
 _HEADERS_OF_THE_MOMENT: Final = frozenset(("authorization", "date", "x-amz-date"))  # that only authentication reads
 _LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
-_NOT_PLAIN: Final = frozenset(("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1", ORIGIN, TOKEN))
+_NOT_PLAIN: Final = frozenset(("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1"))
+_MANNERS: Final = {  # by version and `Connection`
+    ("1.1", ""): Manner(HttpVersion11, stays=True),
+    ("1.1", "keep-alive"): Manner(HttpVersion11, stays=True),
+    ("1.1", "close"): Manner(HttpVersion11, stays=False),
+    ("1.0", ""): Manner(HttpVersion10, stays=False),
+    ("1.0", "keep-alive"): Manner(HttpVersion10, stays=True),
+    ("1.0", "close"): Manner(HttpVersion10, stays=False),
+}
 
 
 class Reading(msgspec.Struct, frozen=True, gc=False):
@@ -69,6 +81,7 @@ class Reading(msgspec.Struct, frozen=True, gc=False):
     auth: Auth
     caller: Caller
     operation: Operation
+    manner: Manner
     gist: str = ""  # of a plain read
 
 
@@ -78,6 +91,7 @@ class _Form(msgspec.Struct, frozen=True):
     all_headers: dict[str, str]
     operations: dict[bool, Operation]  # as far as it was asked: whether the path names a key
     claim: Claim | None  # None: not signed
+    manner: Manner
     gist: str
 
 
@@ -125,21 +139,21 @@ class PlainRequests:
         if claim is None:
             auth, caller = anonymous(headers), NOBODY
         else:
-            found = self._callers.peek(claim.credential.access_key)
+            found = self._callers.peek(claim.credential.access_key, claim.token, now)
             if found is None:
                 return None
             check_time(claim, now)
             claim = msgspec.structs.replace(claim, signature=signature)
-            auth, caller = check_claim(method, target, headers, claim, found.secret, self._callers.keys), found
+            auth, caller = check_claim(method, target, headers, claim, found.signing_secret, self._callers.keys), found
         if known is None and len(form.query.pairs) + len(form.headers) <= _FIELDS_MAX:
             if len(self._forms) >= FORMS_MAX:
                 self._forms.clear()
             self._forms[name] = form
-        own.pop(CALL_ID, None)
+        own = own and {header: value for header, value in own.items() if header not in CALL_IDS}
         if not own:
-            return Reading(method, target, form.all_headers, auth, caller, operation, form.gist)
+            return Reading(method, target, form.all_headers, auth, caller, operation, form.manner, form.gist)
         gist = form.gist and form.gist + repr(own)
-        return Reading(method, target, form.all_headers | own, auth, caller, operation, gist)
+        return Reading(method, target, form.all_headers | own, auth, caller, operation, form.manner, gist)
 
 
 def _apart(rest: str) -> tuple[str, dict[str, str]]:
@@ -154,27 +168,32 @@ def _apart(rest: str) -> tuple[str, dict[str, str]]:
 def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     """`rest`: all behind the path. `signature`: what was taken for that. S3Error."""
     found = _REST.fullmatch(rest)
-    headers = _headers(method, found[2]) if found is not None else None
+    headers = _headers(method, found[3]) if found is not None else None
     if found is None or headers is None:
+        return None
+    manner = _MANNERS.get((found[2], headers.get("connection", "").lower()))
+    if manner is None or (manner.version != HttpVersion11 and "expect" in headers):
         return None
     target = parse_target("/" + (found[1] or ""), "", None)
     query, all_headers = target.query, effective_headers(headers, target.query)
-    if TOKEN in all_headers or encryption.is_mentioned(all_headers) or sigv2.is_signed(target, headers):
+    if encryption.is_mentioned(all_headers) or sigv2.is_signed(target, headers):
         return None
     claim = None if is_anonymous(target, headers) else read_claim(target, headers, now)
     if claim is None:
+        if TOKEN in all_headers or TOKEN_IN_QUERY in query:
+            return None
         check_stranger(query)
     if rest.count(_SIGNED) != (claim is not None) or (claim is not None and claim.signature != signature):
         return None
     check_expected_owner(all_headers)
-    gist = _gist(method, query, headers, claim) if method in ("GET", "HEAD") else ""
-    return _Form(query, headers, all_headers, {}, claim, gist)
+    gist = _gist(method, manner, query, headers, claim) if method in ("GET", "HEAD") else ""
+    return _Form(query, headers, all_headers, {}, claim, manner, gist)
 
 
-def _gist(method: str, query: Query, headers: Mapping[str, str], claim: Claim | None) -> str:
+def _gist(method: str, manner: Manner, query: Query, headers: Mapping[str, str], claim: Claim | None) -> str:
     parameters = [pair for pair in query.pairs if pair[0] not in _OF_THE_MOMENT]
     fields = [pair for pair in headers.items() if pair[0] not in _HEADERS_OF_THE_MOMENT]
-    return msgspec.json.encode((method, claim and claim.credential.access_key, parameters, fields)).decode()
+    return msgspec.json.encode((method, manner, claim and claim.credential.access_key, parameters, fields)).decode()
 
 
 def _headers(method: str, block: str) -> dict[str, str] | None:
@@ -184,6 +203,5 @@ def _headers(method: str, block: str) -> dict[str, str] | None:
         return None
     if "expect" in headers and (method != "PUT" or headers["expect"].lower() != "100-continue"):
         return None
-    stays = headers.get("connection", "keep-alive").lower() == "keep-alive"
     length = headers.get("content-length", "0")
-    return headers if stays and (length == "0" or (method == "PUT" and _LENGTH.fullmatch(length))) else None
+    return headers if length == "0" or (method == "PUT" and _LENGTH.fullmatch(length)) else None

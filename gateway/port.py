@@ -38,7 +38,7 @@ Finish: TypeAlias = Callable[[], dict[str, str]]
 """Called after the last byte and before the commit: headers to add, or an exception that aborts."""
 
 
-class IdentityStore(Protocol):
+class IdentityStore(Hashable, Protocol):
     async def find(self, access_key: str) -> Identity | None:
         """None: no such key, or a disabled one. At most 2 s old."""
 
@@ -47,6 +47,9 @@ class IdentityStore(Protocol):
 
     async def find_role(self, name: str) -> RoleIdentity | None:
         """At most 2 s old."""
+
+    def peek_role(self, name: str) -> RoleIdentity | None:
+        """As `find_role`; None also where that would have to wait."""
 
     def begin_session(self, session: Session, parent_secret: str) -> tuple[Session, str]:
         """With its access key and secret, and its token."""

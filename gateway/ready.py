@@ -7,35 +7,43 @@ INV-30: a ready answer is the one that the handler would make now. It is made by
 the request, from who is behind its key, from bucket and object, and from circumstances. The first is the name under
 which it is kept; the next are looked at each time before it is sent. Of circumstances only two may count, and are
 looked at too: whether the signature is valid, and the peer. What a policy decides by others (`gateway.leave`) is left
-to the handler, as is what is encrypted, and every error but that there is no such key. That answer is never kept.
+to the handler, as are encrypted fragments, what needs a client's key, and every error but that there is no such key.
+That answer is never kept. One that was decrypted is: this memory has the keys of the cluster anyway.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from functools import cache
+from http import HTTPStatus
 from typing import Final
 
 import msgspec
 from xxhash import xxh3_64_intdigest
 
+from gateway.handlers.call import Manner
 from gateway.handlers.callers import NOBODY, Caller, Callers, Client
 from gateway.handlers.downloads import WHOLE_BYTES_MAX
+from gateway.handlers.encryption import opened
 from gateway.handlers.lifecycle import expiration_in
 from gateway.handlers.responses import SERVER, XML_TYPE, shown_path
 from gateway.leave import Leave, Leaves
 from gateway.plain import Reading
 from gateway.port import Engine
-from gateway.s3 import acls
+from gateway.s3 import acls, cors, encryption
 from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error, from_model, render_error
 from gateway.s3.ranges import Slice
 from gateway.s3.reads import describe
 from gateway.s3.sigv4 import Auth, check_time
 from gateway.settings import GatewaySettings
+from objstore.engine.sealing import Sealing, unsealed_inline
 from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.engine.watching import Watch
-from objstore.model.errors import NoSuchKey, NotFound
+from objstore.model import bucketconfig
+from objstore.model.cors import BucketCors
+from objstore.model.errors import Corrupt, NoSuchKey, NotFound
 from objstore.model.limits import MIB
 from objstore.model.turnover import Comers, Turnover
 
@@ -43,11 +51,6 @@ BYTES_MAX: Final = 64 * MIB  # where the settings allow no more
 UNUSED_MS: Final = 30_000  # then an answer makes room for any other: most URLs are signed anew some time
 _OBJECTS_BYTES: Final = 1200  # what Python needs for an answer besides the bytes in it
 _SHORTENING: Final = frozenset(("range", "if-none-match", "if-modified-since"))
-_BEGINNINGS: Final = {
-    status: f"HTTP/1.1 {status} {reason}\r\nServer: {SERVER}\r\n"
-    for status, reason in ((200, "OK"), (206, "Partial Content"), (304, "Not Modified"))
-}
-_NOT_FOUND: Final = f"HTTP/1.1 404 Not Found\r\nServer: {SERVER}\r\nContent-Type: {XML_TYPE}\r\n"
 
 
 class Answer(msgspec.Struct, gc=False):
@@ -55,6 +58,7 @@ class Answer(msgspec.Struct, gc=False):
     caller: Caller
     head: str  # without id, date and the empty line
     body: bytes
+    stays: bool  # its connection
     operation: str  # from here on for log and metrics
     forwarded_for: str
     method: str
@@ -132,7 +136,7 @@ class ReadyAnswers:
             check_time(answer.auth, now_ms / 1000)
         except S3Error:
             return False
-        return self._callers.peek(answer.auth.access_key) is answer.caller
+        return self._callers.peek(answer.auth.access_key, answer.caller.token, now_ms / 1000) is answer.caller
 
     def make(
         self, request: bytes, asked: Reading, peer: Client, now_ms: int, *, may_wait: bool
@@ -183,32 +187,29 @@ class ReadyAnswers:
     def of(self, asked: Reading, bucket: BucketInfo, info: ObjectInfo) -> Answer | None:
         """To a read that is allowed. None: it has to be handled."""
         target, is_get = asked.target, asked.method == "GET"
-        if info.sealed is not None or (is_get and "content-type" not in info.headers):
+        if is_get and "content-type" not in info.headers:
+            return None
+        if is_get and info.blobs and info.sealed is not None:
             return None
         if is_get and info.size > WHOLE_BYTES_MAX and info.blobs and _SHORTENING.isdisjoint(asked.headers):
             return None  # nearly always too long: that is not worth finding out
         expiration = expiration_in(bucket, info, self._settings.lifecycle_day_ms)
         try:
+            sealing = opened(self._settings.encryption, info.sealed, None, info.bucket)
             status, headers, wanted = describe(info, asked.headers, target.query, expiration)
-        except S3Error:
+            body = self._body(info, wanted, sealing) if is_get and wanted is not None else b""
+        except (S3Error, Corrupt):
             return None
-        if not "".join([*headers, *headers.values()]).isprintable():
+        if body is None or not "".join([*headers, *headers.values()]).isprintable():
             return None
-        body = self._body(info, wanted) if is_get and wanted is not None else b""
-        if body is None:
-            return None
-        head = _BEGINNINGS[status] + "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-        length = 0
-        if wanted is not None:
-            length = wanted.length
-            head += f"Content-Length: {length}\r\n"
-        return Answer(
-            asked.auth, asked.caller, head, body, asked.operation.value, asked.headers.get("x-forwarded-for", ""),
-            asked.method, shown_path(target.path), status, length,
-        )  # fmt: skip
+        if sealing is not None:
+            headers |= encryption.shown(info.sealed, None)
+        return _answer(asked, bucket, status, headers, body, None if wanted is None else wanted.length)
 
-    def _body(self, info: ObjectInfo, wanted: Slice) -> bytes | None:
+    def _body(self, info: ObjectInfo, wanted: Slice, sealing: Sealing | None) -> bytes | None:
         """None: it is not at hand, or so long that a slow client has to stay in flight for it."""
+        if sealing is not None:
+            return unsealed_inline(info.data, info.size, sealing)[wanted.offset :][: wanted.length]
         if info.blobs and wanted.length > WHOLE_BYTES_MAX:
             return None
         return self._engine.peek_data(info, wanted.offset, wanted.length)
@@ -218,11 +219,9 @@ class ReadyAnswers:
         is_same = self._engine.peek_bucket(bucket.name) is bucket  # it was read anew, and its policy with it
         if type(missing) is not NoSuchKey or not is_same or not self._leaves.to_know(asked, peer, bucket):
             return None
-        head = _NOT_FOUND + ("Content-Length: 0\r\n" if asked.method == "HEAD" else "")
-        return Answer(
-            asked.auth, asked.caller, head, b"", asked.operation.value, asked.headers.get("x-forwarded-for", ""),
-            asked.method, shown_path(asked.target.path), 404, 0, from_model(missing),
-        )  # fmt: skip
+        answer = _answer(asked, bucket, 404, {"Content-Type": XML_TYPE}, b"", 0 if asked.method == "HEAD" else None)
+        answer.error = from_model(missing)
+        return answer
 
     def _keep(self, name: bytes | str, answer: Answer, watch: Watch, peer: Client | None, now_ms: int) -> None:
         weight = len(name) + len(answer.head) + len(answer.body) + len(answer.path) + watch.weight + _OBJECTS_BYTES
@@ -241,3 +240,24 @@ class ReadyAnswers:
 
     def _drop(self, name: bytes | str) -> None:
         self._bytes -= self._answers.pop(name).weight
+
+
+def _answer(
+    asked: Reading, bucket: BucketInfo, status: int, headers: dict[str, str], body: bytes, length: int | None
+) -> Answer:
+    """`length` None: its head does not say one."""
+    if cors.ORIGIN in asked.headers:
+        headers |= cors.actual(bucketconfig.get(bucket.config, BucketCors), asked.method, asked.headers)
+    head = _beginning(asked.manner, status) + "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+    if length is not None:
+        head += f"Content-Length: {length}\r\n"
+    return Answer(
+        asked.auth, asked.caller, head, body, asked.manner.stays, asked.operation.value,
+        asked.headers.get("x-forwarded-for", ""), asked.method, shown_path(asked.target.path), status, length or 0,
+    )  # fmt: skip
+
+
+@cache
+def _beginning(manner: Manner, status: int) -> str:
+    connection = f"Connection: {manner.connection}\r\n" if manner.connection else ""
+    return f"{manner.line(status, HTTPStatus(status).phrase)}\r\n{connection}Server: {SERVER}\r\n"

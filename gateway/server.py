@@ -23,7 +23,7 @@ from aiohttp.http_exceptions import LineTooLong
 
 from gateway import coming
 from gateway.accepting import Listener
-from gateway.app import Begun, Gateway
+from gateway.app import Begun, Gateway, Last
 from gateway.coming import Coming
 from gateway.handlers.callers import Client
 from gateway.handlers.responses import Whole, failure, stamp
@@ -188,7 +188,7 @@ class _Connection(Lender):
         response = await self._gateway.unparsed(self, self._peer, begun)
         if self._held and self.transport is not None:
             is_whole = self._coming is None  # else aiohttp waits for the rest, and drops it
-            self._release(self.transport, response.render(begun.asked.method) if is_whole else None)
+            self._release(self.transport, response.render(begun.asked.method, begun.asked.manner) if is_whole else None)
             if response.keep_alive is False and self._begun is None:
                 self.force_close()
         return response
@@ -217,7 +217,10 @@ class _Connection(Lender):
             self._send(transport, response)
 
     def _send(self, transport: asyncio.Transport, response: bytes) -> None:
-        if response:
+        if type(response) is Last:
+            transport.write(response)
+            self.force_close()
+        elif response:
             self._outbox.put(transport, response)
         self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
 

@@ -80,4 +80,4 @@ async def _sealing(call: Call, base: ObjectInfo | None) -> Sealing | None:
         return await sealing_for_write(call)
     wanted = encryption.wanted(call.headers)
     append.check_encryption(base.sealed, wanted)
-    return opened(call, base.sealed, wanted.customer, call.bucket)
+    return opened(call.settings.encryption, base.sealed, wanted.customer, call.bucket)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 import msgspec
-from aiohttp import web
+from aiohttp import HttpVersion, HttpVersion11, web
 
 from gateway.coming import PlainBody
 from gateway.handlers.access import Access
@@ -16,6 +17,21 @@ from gateway.s3.sigv4 import Auth
 from gateway.s3.target import Target
 from gateway.settings import GatewaySettings
 from objstore.model.context import Mark
+
+
+class Manner(NamedTuple):
+    """How a request wants to be answered."""
+
+    version: HttpVersion = HttpVersion11
+    stays: bool = True  # its connection
+
+    def line(self, status: int, reason: str) -> str:
+        return f"HTTP/{self.version[0]}.{self.version[1]} {status} {reason}"
+
+    @property
+    def connection(self) -> str:
+        """That header of the answer. Empty: it is what this version does anyway."""
+        return "" if self.stays == (self.version >= HttpVersion11) else "keep-alive" if self.stays else "close"
 
 
 class Trace(msgspec.Struct):
@@ -50,6 +66,7 @@ class Call(msgspec.Struct):
     auth: Auth
     operation: Operation
     access: Access
+    manner: Manner
 
     @property
     def request(self) -> web.BaseRequest:

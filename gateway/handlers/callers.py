@@ -31,7 +31,7 @@ from gateway.s3.sigv4 import (
     read_claim,
 )
 from gateway.s3.target import Target
-from objstore.model.identity import BUILT_IN, Identity, Principal, Session
+from objstore.model.identity import BUILT_IN, Identity, Principal, RoleIdentity, Session
 
 CALLERS_MAX = 1024  # that are at hand, with their keys; any other costs a little more
 ROOT = Principal()
@@ -49,13 +49,18 @@ class Client(msgspec.Struct, frozen=True, gc=False):
         return "https" if self.secure else "http"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Caller:
     principal: Principal | None  # None: did not sign
     policies: tuple[tuple[str, Policy], ...] = ()
     limits: tuple[tuple[str, Policy], ...] = ()  # of a session that may not do all that `policies` allow
     session: Session | None = field(default=None, repr=False)  # None: signed with a permanent key
     secret: str = field(default="", repr=False)  # of the permanent key
+    token: str | None = field(default=None, repr=False)  # that has brought the session
+
+    @property
+    def signing_secret(self) -> str:
+        return self.secret if self.session is None else self.session.secret
 
     @property
     def is_root(self) -> bool:
@@ -91,14 +96,27 @@ class Callers:
         secret, caller = await secret_of(claim.credential.access_key, claim.token, self._root, self._identities, now)
         return check_claim(method, target, headers, claim, secret, self.keys, lambda: self._searches.take(now)), caller
 
-    def peek(self, access_key: str) -> Caller | None:
+    def peek(self, access_key: str, token: str | None, now: float) -> Caller | None:
         """Who is behind a key, if that is known without waiting and in order: as a rule the very object that
         `secret_of` gave, while nothing has changed."""
+        if token is not None:
+            return self._peek_session(access_key, token, now)
         secret = self._root.get(access_key)
         if secret is not None:
             return _root(secret)
         found = self._identities.peek(access_key) if self._identities is not None else None
         return None if found is None else _user(found)
+
+    def _peek_session(self, access_key: str, token: str, now: float) -> Caller | None:
+        identities = self._identities
+        if identities is None:
+            return None
+        try:
+            session = _current(identities, access_key, token, now)
+            behind = self.peek(session.parent, None, now) or NOBODY
+            return _acting(identities, session, token, behind, identities.peek_role(session.role))
+        except S3Error:
+            return None
 
 
 @lru_cache(maxsize=64)
@@ -129,25 +147,46 @@ async def secret_of(
 async def _of_session(
     access_key: str, token: str, root: Mapping[str, str], identities: IdentityStore | None, now: float
 ) -> tuple[str, Caller]:
-    session = identities.open_session(access_key, token) if identities is not None else None
-    if session is None or identities is None:
+    if identities is None:
         raise S3Error("InvalidToken")
+    session = _current(identities, access_key, token, now)
+    _, behind = await secret_of(session.parent, None, root, identities, now)
+    role = await identities.find_role(session.role) if session.role else None
+    return session.secret, _acting(identities, session, token, behind, role)
+
+
+def _current(identities: IdentityStore, access_key: str, token: str, now: float) -> Session:
+    session = _opened(identities, access_key, token)
     if session.expires_s <= now:
         raise S3Error("ExpiredToken", extra={"Token-0": token})
-    secret, behind = await secret_of(session.parent, None, root, identities, now)
-    if secret is None or behind.principal is None or not identities.is_parent(session, secret):
+    return session
+
+
+@lru_cache(maxsize=CALLERS_MAX)  # of genuine tokens only, as others raise
+def _opened(identities: IdentityStore, access_key: str, token: str) -> Session:
+    session = identities.open_session(access_key, token)
+    if session is None:
+        raise S3Error("InvalidToken")
+    return session
+
+
+@lru_cache(maxsize=CALLERS_MAX)
+def _acting(
+    identities: IdentityStore, session: Session, token: str, behind: Caller, role: RoleIdentity | None
+) -> Caller:
+    """`behind` its permanent key, and its `role`, as they are now: nothing else here can change. S3Error."""
+    if behind.principal is None or not identities.is_parent(session, behind.secret):
         raise S3Error("InvalidToken", "The access key with which the session began is no longer valid.")
     limits = (("the policy of the session", policies.parse(session.policy)),) if session.policy else ()
-    caller = replace(behind, limits=limits, session=session)
+    caller = replace(behind, limits=limits, session=session, token=token)
     if not session.role:
         if limits and behind.is_root:
             caller = replace(caller, policies=_ALL_OF_ROOT)
-        return session.secret, caller
-    role = await identities.find_role(session.role)
+        return caller
     if role is None or role.id != session.role_id or behind.principal.user not in role.trusted:
         raise S3Error("InvalidToken", "The role of the session was deleted, or no longer trusts who assumed it.")
     principal = Principal(role=session.role, role_id=session.role_id, session=session.name)
-    return session.secret, replace(caller, principal=principal, policies=_read(role.policies))
+    return replace(caller, principal=principal, policies=_read(role.policies))
 
 
 def _read(documents: tuple[tuple[str, bytes], ...]) -> tuple[tuple[str, Policy], ...]:

@@ -45,12 +45,14 @@ def sealing_of(call: Call, info: ObjectInfo) -> Sealing | None:
     if info.sealed is None and not encryption.is_mentioned(call.headers):
         return None
     encryption.refuse_method(call.headers)
-    return opened(call, info.sealed, encryption.customer_key(call.headers), info.bucket)
+    return opened(call.settings.encryption, info.sealed, encryption.customer_key(call.headers), info.bucket)
 
 
 def sealing_of_source(call: Call, info: ObjectInfo) -> Sealing | None:
     """As `sealing_of`, for the source of a copy."""
-    return opened(call, info.sealed, encryption.customer_key(call.headers, of_source=True), info.bucket)
+    return opened(
+        call.settings.encryption, info.sealed, encryption.customer_key(call.headers, of_source=True), info.bucket
+    )
 
 
 def unseal_for(call: Call) -> Unseal:
@@ -59,7 +61,7 @@ def unseal_for(call: Call) -> Unseal:
     customer = encryption.customer_key(call.headers)
 
     def unseal(sealed: Sealed | None) -> Sealing | None:
-        return opened(call, sealed, customer, call.bucket, of_upload=True)
+        return opened(call.settings.encryption, sealed, customer, call.bucket, of_upload=True)
 
     return unseal
 
@@ -68,11 +70,11 @@ def check_upload_key(call: Call, sealed: Sealed | None) -> None:
     """Completing or listing an upload needs no key of the client; one that comes has to be the right one."""
     customer = encryption.customer_key(call.headers)
     if customer is not None:
-        opened(call, sealed, customer, call.bucket, of_upload=True)
+        opened(call.settings.encryption, sealed, customer, call.bucket, of_upload=True)
 
 
 def opened(
-    call: Call, sealed: Sealed | None, customer: CustomerKey | None, bucket: str, *, of_upload: bool = False
+    ring: KeyRing | None, sealed: Sealed | None, customer: CustomerKey | None, bucket: str, *, of_upload: bool = False
 ) -> Sealing | None:
     encryption.check_customer_key(sealed, customer, of_upload=of_upload)
     if sealed is None:
@@ -83,7 +85,6 @@ def opened(
         if sealing is None:
             raise encryption.wrong_key(of_upload=of_upload)
         return sealing
-    ring = call.settings.encryption
     key = ring.keys.get(sealed.key_id) if ring is not None else None
     sealing = open_sealing(sealed, key, bucket) if key is not None else None
     if sealing is None:

@@ -13,12 +13,12 @@ from collections.abc import Coroutine, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from aiohttp import HttpVersion, HttpVersion11, web
+from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.http_writer import _serialize_headers
 
-from gateway.coming import Coming, PlainBody
-from gateway.handlers.call import Call, Trace
+from gateway.coming import Coming
+from gateway.handlers.call import Call, Manner, Trace
 from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error, from_model, render_error
 from gateway.s3.xml import DECLARATION
@@ -55,19 +55,19 @@ class Whole(web.StreamResponse):
         self._stays = False
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
-        line = self._complete(request.method == "HEAD", request.version, request.keep_alive)
+        line = self._complete(request.method == "HEAD", Manner(request.version, request.keep_alive))
         writer = self._writer = request.writer
         await writer.write_headers(line, self.headers)
         return writer
 
-    def render(self, method: str) -> bytes | None:
+    def render(self, method: str, manner: Manner) -> bytes | None:
         """What is left to be sent, to a plain request. None: it has headers that are for `prepare` to judge."""
         try:
-            return _serialize_headers(self._complete(method == "HEAD"), self.headers) + self.body
+            return _serialize_headers(self._complete(method == "HEAD", manner), self.headers) + self.body
         except ValueError:
             return None
 
-    def _complete(self, is_head: bool, version: HttpVersion = HttpVersion11, keep_alive: bool = True) -> str:
+    def _complete(self, is_head: bool, manner: Manner) -> str:
         """Headers and body, for such a request. Returns the status line."""
         headers, status = self.headers, self.status
         if status in _WITHOUT_BODY or is_head:
@@ -77,10 +77,12 @@ class Whole(web.StreamResponse):
         if status not in _WITHOUT_BODY:  # HEAD too: without it aiohttp, and so s3fs, closes the connection
             headers["Content-Length"] = str(self.length)
         if self._stays is None:
-            self._stays = keep_alive
-        if self._stays != (version >= HttpVersion11):  # else it is what this version does anyway
-            headers["Connection"] = "keep-alive" if self._stays else "close"
-        return f"HTTP/{version[0]}.{version[1]} {status} {self.reason}"
+            self._stays = manner.stays
+        else:
+            manner = Manner(manner.version, self._stays)
+        if connection := manner.connection:
+            headers["Connection"] = connection
+        return manner.line(status, self.reason)
 
     async def write_eof(self, data: bytes = b"") -> None:
         await self._writer.write_eof(self.body)
@@ -92,13 +94,11 @@ class Sent(Whole):
     def begin(self, call: Call) -> bytes:
         """Its head, which has to leave now: from here on the response is committed."""
         _stamp_early(call, self)
-        source = call.source
-        how = () if isinstance(source, PlainBody) else (source.version, source.keep_alive)
-        head = _serialize_headers(self._complete(False, *how), self.headers)
+        head = _serialize_headers(self._complete(False, call.manner), self.headers)
         call.trace.stream = self
         return head
 
-    def render(self, method: str) -> bytes:
+    def render(self, method: str, manner: Manner) -> bytes:
         return b""
 
     async def prepare(self, request: web.BaseRequest) -> None:

@@ -69,6 +69,10 @@ class Identities:
         """None: there is no such role. At most CACHE_S old."""
         return await self._known_roles.get(name) if _NAME.fullmatch(name) else None
 
+    def peek_role(self, name: str) -> RoleIdentity | None:
+        """As `find_role`; None also where that would have to wait."""
+        return self._known_roles.peek(name)
+
     def begin_session(self, session: Session, parent_secret: str) -> tuple[Session, str]:
         """With an access key, a secret and the proof of its parent; and its token."""
         made = msgspec.structs.replace(

@@ -28,6 +28,7 @@ class Heard(NamedTuple):
     status: int
     headers: dict[str, str]  # but for id and date
     body: bytes
+    version: bytes
 
 
 class Rig:
@@ -52,11 +53,12 @@ class Rig:
             return wire.head("GET", "/mine/x", {"amz-sdk-invocation-id": str(uuid.uuid4()), **headers})[0]
 
     def hear(self, *, head: bool = False) -> Heard:
-        status = int(self.file.readline().split()[1])
+        version, status, *_ = self.file.readline().split()
         headers = dict(http.client.parse_headers(self.file))  # type: ignore[arg-type]
         self.ids.append(headers.pop("x-amz-request-id"))
         del headers["Date"]
-        return Heard(status, headers, b"" if head else self.file.read(int(headers.get("Content-Length", 0))))
+        body = b"" if head else self.file.read(int(headers.get("Content-Length", 0)))
+        return Heard(int(status), headers, body, version)
 
     def ask(self, request: bytes) -> Heard:
         self.line.sendall(request)

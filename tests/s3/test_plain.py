@@ -154,18 +154,12 @@ def raw(url: str, more: str = "") -> bytes:
 
 def test_forms_are_bounded_and_hold_no_secret_of_a_client(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     reads = plain.PlainRequests(Callers(world.keys, world.identities), None)
-    sts = boto3.client(
-        "sts", endpoint_url=world.url, region_name=REGION,
-        aws_access_key_id=ACCESS_KEY, aws_secret_access_key=SECRET_KEY,
-    )  # fmt: skip
-    given = sts.get_session_token()["Credentials"]
-    of_session = signed(world.client(given["AccessKeyId"], given["SecretAccessKey"], given["SessionToken"]))
     key = b"a key of the client, 32 bytes!!!"
     sse = {"algorithm": "AES256", "key": b64encode(key).decode(), "key-md5": b64encode(md5(key).digest()).decode()}
     named = "".join(f"x-amz-server-side-encryption-customer-{name}: {value}\r\n" for name, value in sse.items())
     of_key = signed(world.client(), SSECustomerAlgorithm="AES256", SSECustomerKey=key)
     with_token = signed(world.client(token="any"))
-    for request in (raw(of_session), raw(with_token), raw(of_key, named)):
+    for request in (raw("http://here/mine/x?X-Amz-Security-Token=any"), raw(with_token), raw(of_key, named)):
         assert reads.read(request, time.time()) is None and not reads._forms
     wordy = raw("http://here/mine/x?" + "&".join(map(str, range(500))))
     assert reads.read(wordy, time.time()) and not reads._forms
@@ -182,19 +176,20 @@ def plain_requests() -> tuple[bytes, ...]:
     sorted_url = start.replace("&X-Amz-SignedHeaders", f"&X-Amz-Signature={signature}&X-Amz-SignedHeaders")
     with local_gateway(MemoryEngine(), settings()) as gateway:
         with Wire(gateway.host, gateway.port, ACCESS_KEY, SECRET_KEY) as wire:
-            of_sdk = wire.head("HEAD", "/mine/x", {plain.CALL_ID: "12-ab", "range": "bytes=1-"})[0]
+            of_sdk = wire.head("HEAD", "/mine/x", {"amz-sdk-invocation-id": "12-ab", "range": "bytes=1-"})[0]
     reads = raw(url), raw(sorted_url, "Connection: keep-alive\r\n"), raw("http://here/mine/x?v=1"), of_sdk
     return (
         *reads,
         b"PUT /mine/x HTTP/1.1\r\nHost: here\r\nContent-Length: 2\r\n\r\n",
         b"DELETE" + raw("http://here/mine/x")[3:],
+        raw(url, "Origin: https://a.example\r\nX-Request-Id: 1\r\n").replace(b"HTTP/1.1", b"HTTP/1.0"),
     )
 
 
 PIECES = (
     *(bytes([one]) for one in b"\0\t\n\r #%&+,/0:=?Aa\x7f\xe4"),
     *(b"", b"\r\n", b"\r\n\r\n", b"Signature=", b"&X-Amz-Signature=", b"&acl", b"&response-expires=1"),
-    *(b"?content-length=1", b"\r\nExpect: 100-continue"),
+    *(b"?content-length=1", b"\r\nExpect: 100-continue", b"\r\nConnection: Keep-Alive", b"\r\ntraceparent: 0"),
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
     *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
     *(b"\r\nRange: bytes=2-3", b"\r\nRANGE: -", b'\r\nIf-Match: "a"', b'\r\nif-none-match: "Signature=", *'),
@@ -202,7 +197,7 @@ PIECES = (
 
 
 @examples(max_examples=2200, deadline=None)
-@given(st.integers(0, 5), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
+@given(st.integers(0, 6), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
 def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     which: int, edits: list[tuple[int, int, bytes]]
 ) -> None:
@@ -218,14 +213,11 @@ def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
         return
     parser = HttpRequestParser(Mock(), Mock(), 1 << 16)
     length = int(said.headers.get("content-length", 0))
-    [(message, body), (behind, _)], is_upgrade, _ = parser.feed_data(request + b"b" * length + raw("http://here/next"))
-    assert (
-        body.is_eof()
-        and body.total_bytes == length
-        and behind.path == "/next?"
-        and not is_upgrade
-        and not message.should_close
-    )
+    following = raw("http://here/next") * said.manner.stays
+    [(message, body), *behind], is_upgrade, _ = parser.feed_data(request + b"b" * length + following)
+    assert body.is_eof() and body.total_bytes == length and not is_upgrade
+    assert [one.path for one, _ in behind] == ["/next?"] * said.manner.stays
+    assert said.manner == (message.version, not message.should_close)
     headers = collect_headers(message.raw_headers)
     target = parse_target(message.path, headers["host"], None)
     auth, caller = asyncio.run(callers.authenticate(message.method, target, headers, now))
@@ -234,5 +226,5 @@ def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     assert (said.method, said.auth, said.caller, said.operation) == (message.method, auth, caller, operation)
     assert (said.target.bucket, said.target.key) == (target.bucket, target.key)
     assert said.target.query.canonical == target.query.canonical
-    own = dict.fromkeys(("authorization", plain.CALL_ID))  # of each request of a form, and of no use to a handler
+    own = dict.fromkeys(("authorization", *plain.CALL_IDS))  # of each request of a form, and of no use to a handler
     assert {**said.headers, **own} == all_headers | own

@@ -273,11 +273,9 @@ def test_a_user_who_loses_a_right_loses_it_here(rig: Rig, is_read_anew: bool) ->
     assert [rig.ask(one).status for one in (new, request)] == [403, 403]
 
 
-def test_what_is_encrypted_or_long_or_comes_with_a_body_is_handled(rig: Rig) -> None:
+def test_what_is_long_or_comes_with_a_body_is_handled(rig: Rig) -> None:
     assert not rig.becomes_ready(rig.request(more="Content-Length: 2\r\n") + b"ab")
     assert not rig.gateway.running._server.gateway._ready._answers, "its head alone would be taken for all of it"
-    rig.s3.put_object(**X, Body=b"one", ServerSideEncryption="AES256")
-    assert not rig.becomes_ready(rig.request())
     rig.s3.put_object(**X, Body=bytes(WHOLE_BYTES_MAX + 2))
     assert not rig.becomes_ready(rig.request()) and not rig.becomes_ready(rig.request(more="Range: bytes=1-\r\n"))
     assert rig.becomes_ready(rig.request(method="HEAD")) and rig.becomes_ready(rig.request(more="If-None-Match: *\r\n"))
