@@ -246,9 +246,9 @@ class Gateway:
     async def _serve(self, request: web.BaseRequest, trace: Trace) -> web.StreamResponse:
         settings, method = self.settings, request.method
         now_ms = settings.clock.wall_ms()
-        headers = collect_headers(request.raw_headers)
-        if "expect" in headers:
+        if "Expect" in request.headers:
             trace.awaits_continue = request.version >= (1, 1) and request.headers["Expect"].lower() == "100-continue"
+        headers = collect_headers(request.raw_headers)
         target = parse_target(request.raw_path, headers.get("host", ""), settings.domain)
         if target.bucket == pages.NAME:
             trace.operation = pages.NAME

@@ -30,6 +30,7 @@ from gateway.handlers.responses import Whole, failure, stamp
 from gateway.intake import Lender
 from gateway.port import Engine
 from gateway.s3.errors import S3Error
+from gateway.s3.target import FIELDS_MAX, HEADERS_BYTES_MAX
 from gateway.settings import GatewaySettings
 from gateway.sharing import LOST, Line, Sharing, left_of_request
 from objstore.model.errors import ConfigError
@@ -39,7 +40,7 @@ _log = logging.getLogger("gateway")
 
 LINE_BYTES_MAX = 16 * 1024  # request line: a key of 1024 bytes, percent-encoded, and a presigned query
 HEADER_BYTES_MAX = 16 * 1024  # one header
-HEADERS_MAX = 256
+UNENDED_BYTES_MAX = 4 * HEADERS_BYTES_MAX  # of a head: so far its end is waited for, to say that it is too long
 READ_BUFFER_BYTES = 64 * 1024  # twice this is read of a body that nobody has asked for yet
 _BUG = "a bug: no ready answer could be made, so the request takes the slower way; please report this"
 _LOOPBACK = ("127.0.0.1", "::1")
@@ -90,6 +91,7 @@ class _Connection(Lender):
         "_held",
         "_outbox",
         "_peer",
+        "_unended",
         "_unsent",
         "_watch",
     )
@@ -101,6 +103,7 @@ class _Connection(Lender):
         self._begin = begin
         self._intake = None
         self._left = 0  # bytes of the request that are still to come, or LOST
+        self._unended = 0  # bytes of a head that the parser holds
         self._has_begun = False  # to wait for requests
         self._has_ended = False  # the client has closed its direction
         self._answered = 0  # of the requests that were parsed; not one after which the connection ends
@@ -145,6 +148,9 @@ class _Connection(Lender):
                     return
                 self._left = left_of_request(data)
         super().data_received(data)
+        self._unended = self._unended + len(data) if self._is_waiting() else 0
+        if self._unended > UNENDED_BYTES_MAX:
+            self.force_close()
 
     def _holds_more(self, body: Coming, data: bytes) -> bool:
         """False: the parser has to get them, too. It sees all of a request or nothing, so takes no body for one."""
@@ -382,7 +388,7 @@ def make_server(engine: Engine, settings: GatewaySettings) -> _Server:
         lingering_time=settings.linger_s,
         max_line_size=LINE_BYTES_MAX,
         max_field_size=HEADER_BYTES_MAX,
-        max_headers=HEADERS_MAX,
+        max_headers=FIELDS_MAX,
         read_bufsize=READ_BUFFER_BYTES,
     )
 

@@ -38,7 +38,7 @@ from gateway.s3.sigv4 import Auth, SigningKeys, anonymous
 from gateway.s3.target import Query, percent_encode
 from objstore.engine.types import ObjectInfo
 from objstore.model import notification
-from objstore.model.limits import MIB
+from objstore.model.limits import KEY_BYTES_MAX, MIB
 from objstore.ports import Buffer
 
 HELD_BYTES_MAX = 1 * MIB  # of a file whose length is not known before it has ended
@@ -77,6 +77,8 @@ async def post_object(call: Call) -> web.StreamResponse:
 def _key(fields: dict[str, str], filename: str) -> str:
     if not (key := fields.get("key")):
         raise post_policy.missing("key")
+    if key.count("${filename}") * len(filename) > KEY_BYTES_MAX:  # else 20 KB could become 35 MB
+        raise S3Error("KeyTooLongError", extra={"MaxSizeAllowed": str(KEY_BYTES_MAX)})
     return key.replace("${filename}", filename)
 
 

@@ -65,12 +65,12 @@ async def _answer(
         body += data
         if len(body) > sts.BODY_BYTES_MAX:
             raise S3Error("EntityTooLarge")
-    fields = sts.fields_of(target, bytes(body))
     now_ms = settings.clock.wall_ms()
     auth, caller = await callers.authenticate(request.method, target, headers, now_ms / 1000, sts.service(bytes(body)))
     trace.mark.principal = auth.access_key
     if caller.principal is None:
         raise sts.Fault("MissingAuthenticationToken", 403, "Request is missing Authentication Token")
+    fields = sts.fields_of(target, bytes(body))
     trace.operation = action = sts.action_of(fields)
     sts.check_fields(action, fields, caller.principal)
     if action == sts.GET_CALLER_IDENTITY:

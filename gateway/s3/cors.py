@@ -11,6 +11,7 @@ from objstore.model.cors import BucketCors, CorsRule
 
 METHODS = ("GET", "PUT", "POST", "DELETE", "HEAD")
 RULES_MAX = 100
+ASKED_MAX = 100  # headers that a page wants to send: each is tried against each rule
 DOCUMENT_BYTES_MAX = 64 * 1024
 VARY = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method"
 
@@ -99,7 +100,9 @@ def preflight(
     if not method or method not in METHODS:
         raise S3Error("BadRequest", f"Invalid Access-Control-Request-Method: {method or 'null'}")
     asked = _asked_headers(headers)
-    rule = next((rule for rule in found.rules if _allows(rule, origin, method, asked)), None)
+    if len(asked) > ASKED_MAX:
+        raise S3Error("BadRequest", f"Access-Control-Request-Headers may name {ASKED_MAX} headers, not {len(asked)}.")
+    rule = _rule_for(found, origin, method, asked)
     if rule is None:
         text = "CORSResponse: This CORS request is not allowed. This is usually because the evalution of Origin, "
         text += "request method / Access-Control-Request-Method or Access-Control-Request-Headers are not whitelisted "
@@ -117,7 +120,7 @@ def actual(found: BucketCors | None, method: str, headers: Mapping[str, str]) ->
         return {}
     asked = _asked_headers(headers)
     method = headers.get(_METHOD) or method
-    rule = next((rule for rule in found.rules if _allows(rule, origin, method, asked)), None)
+    rule = _rule_for(found, origin, method, asked)
     return _answer(rule, origin) if rule is not None else {}
 
 
@@ -125,12 +128,18 @@ def _asked_headers(headers: Mapping[str, str]) -> list[str]:
     return [name.strip().lower() for name in headers.get(_HEADERS, "").split(",") if name.strip()]
 
 
-def _allows(rule: CorsRule, origin: str, method: str, asked: list[str]) -> bool:
+def _rule_for(found: BucketCors, origin: str, method: str, asked: list[str]) -> CorsRule | None:
+    """Origin and names go into the answer, so they have to be such."""
+    if len(asked) > ASKED_MAX or not origin.isascii() or not all(map(_HEADER_NAME.fullmatch, asked)):
+        return None
+    names = set(asked)
+    return next((rule for rule in found.rules if _allows(rule, origin, method, names)), None)
+
+
+def _allows(rule: CorsRule, origin: str, method: str, asked: set[str]) -> bool:
     return (
         method in rule.methods
-        and origin.isascii()  # as every origin is; it goes into the answer
         and any(_matches(pattern, origin) for pattern in rule.origins)
-        and all(_HEADER_NAME.fullmatch(name) for name in asked)
         and all(any(_matches(pattern.lower(), name) for pattern in rule.headers) for name in asked)
     )
 

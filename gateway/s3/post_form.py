@@ -45,7 +45,7 @@ class FormReader:
         self.boundary = boundary
         self._delimiter = b"\r\n--" + boundary
         self._buffer = bytearray(b"\r\n")  # so that the first delimiter is like the others
-        self._fed = 0
+        self._fed = 0  # while there was no file
         self._state = _State.DELIMITER
         self._name = ""
 
@@ -57,15 +57,15 @@ class FormReader:
         """Bytes of the file. S3Error MalformedPOSTRequest, MaxPostPreDataLengthExceededError, InvalidArgument."""
         if self._state is _State.OVER:
             return b""
-        self._buffer += data
-        self._fed += len(data)
+        room = 0 if self.has_file else FIELDS_BYTES_MAX - self._fed  # fields are not looked for beyond it
+        self._buffer += data[:room]
+        self._fed += min(room, len(data))
         while not self.has_file and self._step():
             pass
         if self._state is _State.FILE:
-            if self.begins_at > FIELDS_BYTES_MAX:
-                raise S3Error("MaxPostPreDataLengthExceededError")
+            self._buffer += data[room:]
             return self._file()
-        if self._fed > FIELDS_BYTES_MAX:
+        if len(data) > room:
             raise S3Error("MaxPostPreDataLengthExceededError")
         return b""
 

@@ -24,7 +24,7 @@ import msgspec
 from gateway.s3.canonical import ALGORITHM, Canonical, canonical_text, signed_by, signing_key, string_to_sign
 from gateway.s3.errors import S3Error
 from gateway.s3.signature_faults import NOT_SEARCHED, Signature, explain
-from gateway.s3.target import ALGORITHM_PARAMETER, SIGNATURE, Target, canonical_path
+from gateway.s3.target import ALGORITHM_PARAMETER, FIELDS_MAX, SIGNATURE, Target, canonical_path
 
 SKEW_S = 15 * 60
 EXPIRES_MAX_S = 7 * 24 * 3600
@@ -330,6 +330,8 @@ def _names(code: str, names: str) -> tuple[str, ...]:
     found = tuple(names.split(";"))
     if len(set(found)) < len(found):  # 30 KB of a request could so make 100 MB of its canonical form
         raise S3Error(code, "SignedHeaders names a header more than once; name it once, and join its values by ','.")
+    if len(found) > FIELDS_MAX:
+        raise S3Error(code, f"SignedHeaders names more than the {FIELDS_MAX} headers that a request may have.")
     return found
 
 

@@ -22,6 +22,8 @@ _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")  # token, RFC 9110 sectio
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _MEMO = lru_cache(maxsize=1024)  # of the same few words that signatures bring with each request
 _quote, _unquote_to_bytes = _MEMO(quote), _MEMO(unquote_to_bytes)
+HEADERS_BYTES_MAX = 32 * 1024  # names and values together; AWS takes 8 KB
+FIELDS_MAX = 256  # headers of a request, and parameters
 _MEMO_CHARS_MAX = 256
 _QUERY_MEMO_CHARS_MAX = 512
 ALGORITHM_PARAMETER, SIGNATURE = "X-Amz-Algorithm", "X-Amz-Signature"
@@ -42,7 +44,11 @@ class Query(dict[str, str]):
     @staticmethod
     def parse(raw: str) -> Query:
         """The part of the request target after '?'. S3Error InvalidURI."""
-        return _parsed(raw) if len(raw) <= _QUERY_MEMO_CHARS_MAX else Query(map(_pair, filter(None, raw.split("&"))))
+        if len(raw) <= _QUERY_MEMO_CHARS_MAX:
+            return _parsed(raw)
+        if raw.count("&") >= FIELDS_MAX:
+            raise S3Error("InvalidURI", f"The query has more than the {FIELDS_MAX} parameters that are allowed.")
+        return Query(map(_pair, filter(None, raw.split("&"))))
 
     def __repr__(self) -> str:
         return f"Query({self.pairs!r})"
@@ -172,9 +178,15 @@ def _without_port(host: str) -> str:
 
 
 def collect_headers(raw: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
-    """Lower-case names; repeated headers joined by ","; bytes kept (UTF-8 with surrogateescape)."""
+    """Lower-case names; repeated headers joined by ","; bytes kept (UTF-8 with surrogateescape).
+
+    S3Error RequestHeaderSectionTooLarge: much is done with them before anybody knows who asks."""
     headers: dict[str, str] = {}
+    size = 0
     for raw_name, raw_value in raw:
+        size += len(raw_name) + len(raw_value)
+        if size > HEADERS_BYTES_MAX:
+            raise S3Error("RequestHeaderSectionTooLarge", extra={"MaxSizeAllowed": str(HEADERS_BYTES_MAX)})
         name = _header_name(raw_name)
         value = raw_value.strip().decode("utf-8", "surrogateescape")  # as bytes: U+00A0 is no space of HTTP
         headers[name] = f"{headers[name]},{value}" if name in headers else value

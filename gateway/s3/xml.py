@@ -41,7 +41,9 @@ def escape(text: str) -> str:
     """Character data of an element; characters that XML 1.0 cannot carry become U+FFFD."""
     if _SPECIAL.search(text) is None:
         return text
-    return _MARKUP.sub(lambda found: _REFERENCE[found[0]], _FORBIDDEN.sub("\ufffd", text))
+    for char, reference in _REFERENCE.items():  # "&" is the first
+        text = text.replace(char, reference)
+    return _FORBIDDEN.sub("\ufffd", text)
 
 
 def escape_all(texts: list[str]) -> list[str]:
@@ -112,7 +114,7 @@ class _Builder:
         return children[:whole]
 
     def start(self, name: str, _attributes: dict[str, str]) -> None:
-        node = Node(name.rpartition(" ")[2])
+        node = Node(name.rpartition(":")[2])
         if len(self._open) >= DEPTH_MAX:
             raise XMLError(f"elements are nested deeper than {DEPTH_MAX}")
         if self._of_each_child and len(self._open) == 1:
@@ -170,7 +172,7 @@ def _check_size(body: bytes, size_max: int) -> None:
 
 
 def _parser(builder: _Builder) -> expat.XMLParserType:
-    parser = expat.ParserCreate(namespace_separator=" ")
+    parser = expat.ParserCreate()  # with namespaces each name would be as long as its URI
     parser.StartElementHandler = builder.start
     parser.EndElementHandler = builder.end
     parser.CharacterDataHandler = builder.data

@@ -161,7 +161,7 @@ def test_forms_are_bounded_and_hold_no_secret_of_a_client(world: World, monkeypa
     with_token = signed(world.client(token="any"))
     for request in (raw("http://here/mine/x?X-Amz-Security-Token=any"), raw(with_token), raw(of_key, named)):
         assert reads.read(request, time.time()) is None and not reads._forms
-    wordy = raw("http://here/mine/x?" + "&".join(map(str, range(500))))
+    wordy = raw("http://here/mine/x?" + "&".join(map(str, range(200))))
     assert reads.read(wordy, time.time()) and not reads._forms
     monkeypatch.setattr(plain, "FORMS_MAX", 4)
     url = signed(world.client())

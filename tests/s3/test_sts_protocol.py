@@ -72,6 +72,7 @@ def test_requests_by_get_and_presigned(world: World) -> None:
 
 def test_signatures_that_are_not_of_sts(world: World) -> None:
     fields = {"Action": "GetCallerIdentity", "Version": VERSION}
+    assert "MalformedQueryString" in call(world, {**fields, "a": b"\xff"})[1]  # type: ignore[dict-item]
     status, body = call(world, fields, Keys("AKIANOBODY", "s"))
     assert status == 403 and "<Code>InvalidClientTokenId</Code>" in body
     assert get(f"{world.url}/?{urlencode(fields)}")[0] == 403
@@ -81,7 +82,7 @@ def test_signatures_that_are_not_of_sts(world: World) -> None:
     assert get(s3.url)[0] == 400 and b"<Code>IncompleteSignature</Code>" in get(s3.url)[1]
     signed = AWSRequest("POST", world.url + "/", {"Content-Type": "application/x-www-form-urlencoded"}, "Action=x")
     SigV4Auth(Credentials(*ROOT), "sts", REGION).add_auth(signed)
-    for body, status in ((urlencode(fields).encode(), 403), (b"a=b&" * 20_000, 400), (b"%ff=\xff", 400)):
+    for body, status in ((urlencode(fields).encode(), 403), (b"a=b&" * 20_000, 400), (b"%ff=\xff", 403)):
         connection = http.client.HTTPConnection(urlsplit(world.url).netloc, timeout=10)
         connection.request("POST", "/", body, dict(signed.headers))
         answer = connection.getresponse()

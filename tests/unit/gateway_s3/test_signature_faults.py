@@ -253,5 +253,5 @@ def test_many_parameters_are_not_encoded_again_and_again(monkeypatch: pytest.Mon
         return text_of(request)
 
     monkeypatch.setattr(Canonical, "text", counted)
-    hint_of(refused("GET", "/b/k?" + "&".join(map(str, range(3000))), signed("/b/k")))
-    assert encoded < 20_000
+    hint_of(refused("GET", "/b/k?" + "&".join(map(str, range(250))), signed("/b/k")))
+    assert encoded < 4500
