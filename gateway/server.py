@@ -19,6 +19,7 @@ from math import inf
 from typing import Any, cast
 
 from aiohttp import web
+from aiohttp.http import RawRequestMessage
 from aiohttp.http_exceptions import LineTooLong
 
 from gateway import coming
@@ -136,10 +137,12 @@ class _Connection(Lender):
     def data_received(self, data: bytes) -> None:
         if self._coming is not None and data and self._holds_more(self._coming, data):
             return
-        sharing, transport = self._gateway.sharing, self.transport
+        sharing, transport, size = self._gateway.sharing, self.transport, len(data)
         self._catch_up()
         if data and transport is not None:
-            if self._left:
+            if self._left == LOST and self._is_waiting():
+                data = self._find_place(data)
+            elif self._left:
                 self._left = max(LOST, self._left - len(data)) if self._left > 0 else LOST
             else:
                 if sharing is not None and self._is_waiting() and sharing.gives(transport, data):
@@ -148,9 +151,25 @@ class _Connection(Lender):
                     return
                 self._left = left_of_request(data)
         super().data_received(data)
-        self._unended = self._unended + len(data) if self._is_waiting() else 0
+        self._unended = self._unended + size if self._is_waiting() else 0
         if self._unended > UNENDED_BYTES_MAX:
             self.force_close()
+
+    def _find_place(self, data: bytes) -> bytes:
+        """After chunks, or requests that came in pieces or together: else a proxy's connection would be slow for ever.
+        Only the parser knows where a head ends: at the one byte that makes a request. Returns what it has not got."""
+        end = data.find(b"\r\n\r\n") + 4
+        if end < 4:
+            return data
+        super().data_received(data[: end - 1])
+        if self._messages:
+            return data[end - 1 :]
+        super().data_received(data[end - 1 : end])
+        rest = data[end:]
+        if self._messages and isinstance(head := self._messages[0][0], RawRequestMessage):
+            lines = [head.method.encode() + b" ", *map(b": ".join, head.raw_headers), b"", rest]
+            self._left = left_of_request(b"\r\n".join(lines))
+        return rest
 
     def _holds_more(self, body: Coming, data: bytes) -> bool:
         """False: the parser has to get them, too. It sees all of a request or nothing, so takes no body for one."""

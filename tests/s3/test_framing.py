@@ -1,0 +1,66 @@
+"""A connection that has lost track of where requests begin finds it again, and never takes a body for a request."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+from itertools import accumulate, pairwise
+
+import pytest
+
+from tests.s3.rig import Rig
+from tests.s3.rig import rig as rig
+from tests.s3.test_unparsed import LARGE, stored
+
+
+def deliver(rig: Rig, *pieces: bytes) -> list[int]:
+    """Each by itself, and with time to act on it. What the connection then expects of the last request."""
+    connections = rig.gateway.running._server.connections
+    (connection,) = (one for one in connections if one.peername == rig.line.getsockname())
+
+    async def give(piece: bytes) -> int:
+        for _ in range(20):
+            await asyncio.sleep(0)
+        connection.data_received(piece)
+        return connection._left
+
+    return [asyncio.run_coroutine_threadsafe(give(piece), rig.gateway.loop).result(30) for piece in pieces]
+
+
+def chunked(rig: Rig, body: bytes) -> bytes:
+    """It is refused, but read to its end first: so its connection stays."""
+    head = rig.request(f"{rig.world.url}/?Action=a", "POST", "Transfer-Encoding: chunked\r\n")
+    return head + b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+
+
+@pytest.mark.parametrize("how", ["in chunks", "in pieces", "together"])
+def test_answers_become_ready_again(rig: Rig, how: str) -> None:
+    get = rig.request()
+    deliver(rig, *{"in chunks": [chunked(rig, b"a")], "in pieces": [get[:-1], get[-1:]], "together": [get * 2]}[how])
+    for _ in range(1 + (how == "together")):
+        rig.hear()
+    assert rig.becomes_ready(get)
+
+
+def test_a_long_body_behind_a_head_in_pieces_is_taken_to_its_end(rig: Rig) -> None:
+    put = rig.request(method="PUT", more=f"Content-Length: {len(LARGE)}\r\n")
+    assert deliver(rig, put[:-9], put[-9:] + LARGE[:7])[-1] == len(LARGE) - 7
+    assert rig.ask(LARGE[7:] + rig.request(more="Range: bytes=0-9\r\n")).status == 200
+    assert rig.hear().body == LARGE[:10] and stored(rig) == LARGE
+
+
+def test_however_requests_are_cut_what_is_expected_is_their_rest(rig: Rig) -> None:
+    chance, inner, found = random.Random(1), rig.request(method="DELETE"), 0
+    put = rig.request(method="PUT", more=f"Content-Length: {2 * len(inner)}\r\n") + inner * 2
+    kinds = (rig.request(), b"\r\n\r\n" + rig.request(), put, chunked(rig, inner * 2))
+    for _ in range(150):
+        requests = chance.choices(kinds, k=3)
+        stream, ends = b"".join(requests), list(accumulate(map(len, requests)))
+        likely = [one.end() + off for one in re.finditer(b"\r\n\r\n", stream) for off in (-30, -2, 0, 0, 0, 1)]
+        cuts = sorted({0, len(stream), *(at for at in chance.sample(likely, 5) if 0 < at < len(stream))})
+        lefts = deliver(rig, *(stream[begin:end] for begin, end in pairwise(cuts)))
+        assert all(left < 0 or at + left in ends for at, left in zip(cuts[1:], lefts, strict=True))
+        assert [rig.hear().status for _ in requests] == [403 if one is kinds[-1] else 200 for one in requests]
+        found += sum(before < 0 <= after for before, after in pairwise(lefts))
+    assert found > 10
