@@ -36,7 +36,6 @@ from urllib.parse import urlsplit
 
 from objstore.adapters.process import die_with_parent
 from objstore.bench.model import WRITES, Endpoint, Measured, Phase
-from objstore.bench.presign import Signer
 from objstore.bench.processes import Workers
 from objstore.bench.report import title
 from objstore.bench.session import Session
@@ -190,7 +189,7 @@ class _Rival:
     def serving(self) -> Server:
         """Once it has stored an object."""
         at, now = self.endpoint, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        signer = Signer(at.access_key, at.secret, at.region, at.authority, now)
+        signer = at.signer(now)
 
         def put(path: str, body: bytes) -> int:
             with closing(http.client.HTTPConnection(HOST, at.port, timeout=START_S)) as connection:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from objstore.bench.presign import Signer
 from objstore.model.formats import json_decoder
 
 FORMAT = 1
@@ -27,11 +28,15 @@ class Endpoint(msgspec.Struct, frozen=True):
     secret: str
     region: str = "us-east-1"
     tls: bool = False
+    token: str = ""  # of temporary credentials
 
     @property
     def authority(self) -> str:
         """As the header Host says it."""
         return self.host if self.port == (443 if self.tls else 80) else f"{self.host}:{self.port}"
+
+    def signer(self, now: str) -> Signer:
+        return Signer(self.access_key, self.secret, self.region, self.authority, now, self.token)
 
 
 class Phase(msgspec.Struct, frozen=True):
@@ -50,6 +55,7 @@ class Phase(msgspec.Struct, frozen=True):
     keys: int = 1000  # in a page of a listing
     prepared: int = 0  # objects that there are before it at least; 0: some
     rate: float = 0.0  # operations per second, begun when they are due; 0: each when the one before it has ended
+    headers: tuple[str, ...] = ()  # that each request has besides, unsigned: "Connection: close"
 
 
 class Job(msgspec.Struct, frozen=True):

@@ -17,9 +17,9 @@ _PLAIN = re.compile(r"[A-Za-z0-9/\-._~]*")  # is encoded as it stands
 
 
 class Signer:
-    """Of one access key for one host on one day. `now`: "20260131T235959Z"."""
+    """Of one access key for one host on one day. `now`: "20260131T235959Z". `token`: of a session."""
 
-    def __init__(self, access_key: str, secret: str, region: str, host: str, now: str) -> None:
+    def __init__(self, access_key: str, secret: str, region: str, host: str, now: str, token: str = "") -> None:
         day = now[:8]
         scope = f"{day}/{region}/s3/aws4_request"
         key = f"AWS4{secret}".encode()
@@ -29,9 +29,10 @@ class Signer:
         self._before = f"AWS4-HMAC-SHA256\n{now}\n{scope}\n"
         self._host = host
         credential = quote(f"{access_key}/{scope}", safe="")
+        session = token and f"&X-Amz-Security-Token={quote(token, safe='')}"
         self._fields = (
             f"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&X-Amz-Date={now}"
-            f"&X-Amz-Expires={EXPIRES_S}&X-Amz-SignedHeaders=host"
+            f"&X-Amz-Expires={EXPIRES_S}{session}&X-Amz-SignedHeaders=host"
         )
 
     def target(self, method: str, path: str, query: Sequence[tuple[str, str]] = ()) -> str:

@@ -70,6 +70,7 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
         found.append(f"seconds: fastest {rates[-1]:,} op/s, median {median(rates):,.0f}, slowest {rates[0]:,}")
     if one.phase.operation == "degraded":
         found.append('what a gateway has in its cache needs no node, unless [gateway] cache = "off"')
+    found += [f"with {header}" for header in one.phase.headers]
     if one.keys:
         found.append(f"{one.keys / one.seconds:,.0f} keys/s")
     if one.verified or one.mismatches:

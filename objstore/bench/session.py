@@ -24,7 +24,6 @@ from objstore.bench.histogram import Histogram
 from objstore.bench.limits import Steal
 from objstore.bench.model import WRITES, Done, Endpoint, Job, Mark, Measured, Phase, Quantiles, Second, Tick
 from objstore.bench.multipart import texts_of
-from objstore.bench.presign import Signer
 from objstore.bench.processes import BEGIN_AFTER_S, Meter, Workers
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
 
@@ -138,7 +137,7 @@ class Session:
             return
         fill = msgspec.structs.replace(
             phase, operation="put", connections=max(phase.connections, FILL_CONNECTIONS), seconds=FILL_S, warmup_s=0.0,
-            objects=wanted - have, verify=False, rate=0.0,
+            objects=wanted - have, verify=False, rate=0.0, headers=(),
         )  # fmt: skip
         series, failing_since, is_given_up = Series(fill, progress), inf, False
 
@@ -180,8 +179,7 @@ class Session:
     ) -> Answer:
         endpoint = self.endpoint
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        signer = Signer(endpoint.access_key, endpoint.secret, endpoint.region, endpoint.authority, now)
-        target = signer.target(method, f"/{self.bucket}{path}", query)
+        target = endpoint.signer(now).target(method, f"/{self.bucket}{path}", query)
         length = b"Content-Length: %d\r\n" % len(body)
         head = f"{method} {target} HTTP/1.1\r\nHost: {endpoint.authority}\r\n".encode() + length + more + b"\r\n"
         loop = asyncio.get_running_loop()

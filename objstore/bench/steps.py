@@ -13,7 +13,6 @@ from objstore.bench.connection import Answer, Question
 from objstore.bench.content import Content
 from objstore.bench.model import READS, WRITES, Job
 from objstore.bench.multipart import Exchange, Upload, upload
-from objstore.bench.presign import Signer
 
 MIXED = {"get": 45, "head": 30, "put": 15, "delete": 10}  # of 100
 JOINED_BYTES_MAX = 64 * 1024  # of a body that goes out together with its head
@@ -45,8 +44,9 @@ class Steps:
         self.job, self.phase = job, job.phase
         endpoint = job.endpoint
         self._content = Content(job.seed)
-        self._signer = Signer(endpoint.access_key, endpoint.secret, endpoint.region, endpoint.authority, now)
-        self._tail = f" HTTP/1.1\r\nHost: {endpoint.authority}\r\nUser-Agent: objstore-bench\r\n".encode()
+        self._signer = endpoint.signer(now)
+        lines = (" HTTP/1.1", f"Host: {endpoint.authority}", "User-Agent: objstore-bench", *job.phase.headers, "")
+        self._tail = "\r\n".join(lines).encode()
         self._random = random.Random(f"{job.seed} {job.process} {job.phase.operation}")
         self._written = job.written[job.process] if job.process < len(job.written) else 0
         self._next = self._written

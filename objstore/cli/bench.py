@@ -1,7 +1,8 @@
 """`objstore bench`: how fast an S3 endpoint is, ours or any other, and one beside another.
 
 An endpoint is a cluster of this machine (its data folder; none: the one that `objstore env` would name), or
-http://ACCESS_KEY:SECRET@HOST:PORT. Only a bucket of its own is touched, and that is removed afterwards.
+http://ACCESS_KEY:SECRET@HOST:PORT; with temporary credentials, ACCESS_KEY:SECRET:TOKEN. Only a bucket of its own is
+touched, and that is removed afterwards.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from objstore.model.errors import InvalidRequest
 from objstore.model.limits import MIB
 
 _USUAL = "put,get,range,head,list,delete"
+_HEADER = re.compile(r"(?ai)(?!x-amz-|(host|user-agent|content-length|transfer-encoding):)[0-9a-z-]+: [ -~]+")
 _KILL = re.compile(r"([a-z]\d+)@(\d+(?:\.\d+)?)s?")
 
 
@@ -101,6 +103,8 @@ def _add_load_flags(part: argparse.ArgumentParser) -> None:
     part.add_argument("--rate", type=float, default=0.0, metavar="N",
                       help="operations per second, begun when they are due, and measured from then (default: as many "
                       "as the connections can); of repair: GETs beside it (default: none)")  # fmt: skip
+    part.add_argument("--header", action="append", default=[], metavar="'NAME: VALUE'",
+                      help="for each request, such as 'Connection: close'; may be given several times")  # fmt: skip
     part.add_argument("--verify", action="store_true", help="compare the digest of every object that is read whole")
     part.add_argument("--picture", type=Path, metavar="FILE", help="draw the result (svg, png, pdf)")
 
@@ -259,10 +263,15 @@ def _phases(arguments: argparse.Namespace) -> list[Phase]:
         raise InvalidRequest("--objects and --rate cannot be below 0")
     if any(range_size > size for size in sizes):
         raise InvalidRequest("--range is more than the size of an object")
+    if wrong := [header for header in arguments.header if not _HEADER.fullmatch(header)]:
+        raise InvalidRequest(
+            f"--header {wrong[0]!r}: give 'NAME: VALUE' in ASCII. Host, User-Agent and the length of the body are set "
+            "by the bench, and x-amz-* would have to be signed"
+        )
     return [
         Phase(
             operation, size, count, arguments.duration, arguments.warmup, range_size, arguments.verify,
-            prepared=arguments.objects, rate=arguments.rate,
+            prepared=arguments.objects, rate=arguments.rate, headers=tuple(arguments.header),
         )
         for size in sizes for count in connections for operation in operations
     ]  # fmt: skip
@@ -274,14 +283,15 @@ def _place(given: str | None, server: str | None) -> Place:
         where = urlsplit(given)
         if where.scheme not in ("http", "https") or not where.hostname or not where.username or not where.password:
             raise InvalidRequest(
-                "an endpoint is http://ACCESS_KEY:SECRET@HOST:PORT, with %2F for / in the secret, "
+                "an endpoint is http://ACCESS_KEY:SECRET@HOST:PORT, with %2F for / and %3A for : in the secret, "
                 "or the data folder of a cluster"
             )
         port = where.port or (443 if where.scheme == "https" else 80)
+        secret, _, token = map(unquote, where.password.partition(":"))
         return Place(
             Endpoint(
                 f"{where.scheme}://{where.hostname}:{port}", where.hostname, port, unquote(where.username),
-                unquote(where.password), os.environ.get("AWS_DEFAULT_REGION", "us-east-1"), where.scheme == "https",
+                secret, os.environ.get("AWS_DEFAULT_REGION", "us-east-1"), where.scheme == "https", token,
             ),
             None, by_pattern,
         )  # fmt: skip

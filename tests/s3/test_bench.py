@@ -24,6 +24,7 @@ from objstore.bench.report import notes
 from objstore.bench.session import Ended, Happening, Session
 from objstore.cli.main import main
 from objstore.model.errors import InsufficientStorage, InvalidPart, InvalidRequest, Unavailable
+from tests.s3 import sessions
 from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway
 from tests.s3.memory_engine import MemoryEngine
 
@@ -228,6 +229,8 @@ def test_the_command(url: str, tmp_path, capsys: pytest.CaptureFixture[str]) -> 
     ("words", "said"),
     [
         (["run", "http://127.0.0.1:1"], "ACCESS_KEY:SECRET@"),
+        (["run", "http://a:b@127.0.0.1:1", "--header", "close"], "NAME: VALUE"),
+        (["run", "http://a:b@127.0.0.1:1", "--header", "X-Amz-Acl: private"], "signed"),
         (["run", "http://a:b@127.0.0.1:1", "--operations", "frob"], "no 'frob'"),
         (["run", "http://a:b@127.0.0.1:1", "--size", "big"], "sizes such as"),
         (["run", "http://a:b@127.0.0.1:1", "--kill", "n1@3"], "data folder"),
@@ -288,3 +291,15 @@ def test_uploads_that_failed_are_counted_and_aborted(
 
     found = asyncio.run(run())
     assert (found.ops, found.errors, buckets(url)) == (0, {"400 InvalidPart": aborts.await_count}, [])
+
+
+def test_the_load_may_be_of_a_session_and_have_headers(capsys: pytest.CaptureFixture[str]) -> None:
+    with sessions.running() as world:
+        keys = sessions.of(world.sts(sessions.ROOT).get_session_token())
+        url = world.url.replace("://", "://" + ":".join(quote(one or "", safe="") for one in keys) + "@")
+        words = ["bench", "run", url, "--operations", "get", "--objects", "4", "--duration", "0.3s", "--warmup", "0"]
+        assert main([*words, "--header", "Connection: close", "--verify"]) == 0
+        shown = capsys.readouterr().out
+        assert "with Connection: close" in shown and "0 mismatches" in shown and "retried" not in shown
+        assert main([*words, "--header", "If-Match: other"]) == 1
+        assert "412 PreconditionFailed" in capsys.readouterr().out
