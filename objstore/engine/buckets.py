@@ -106,8 +106,14 @@ class Buckets:
 
     def peek(self, name: str) -> BucketInfo | None:
         """At most CACHE_S old, and the same object for as long as it is unchanged. None: it would have to be read."""
-        known = self._cache.get(name)
-        return known.info if known is not None and self._clock.monotonic() < known.until else None
+        known, now = self._cache.get(name), self._clock.monotonic()
+        if known is not None and now >= known.until:  # of many buckets most are, whenever they are asked for
+            value = self._registers.peek(bucket_key(name))
+            if value is None:
+                return None
+            self._learn(name, now, value)
+            known = self._cache.get(name)
+        return None if known is None else known.info
 
     def is_current(self, bucket: BucketInfo) -> bool:
         """True: `info` would find it so now. False: it may not, or would have to wait."""

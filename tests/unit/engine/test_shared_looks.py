@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from itertools import count
 
 import pytest
 from msgspec.structs import replace
 
-from objstore.engine.buckets import ENABLED, bucket_key
+from objstore.engine.buckets import CACHE_S, ENABLED, bucket_key
 from objstore.engine.engine import Engine
 from objstore.model.errors import NoSuchBucket
 from objstore.model.records import RegisterKey, Value
@@ -85,5 +86,24 @@ def test_no_look_from_before_its_commit_confirms_a_write(play: Callable[[Story],
         with pytest.raises(NoSuchBucket):
             await rig.one.put_object("b", "k", slow(), 4, {}, came_at=rig.now())
         assert rig.looks == 1, "the first"
+
+    play(story)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_bucket_stays_at_hand_only_while_boards_vouch_for_it(play: Callable[[Story], None], is_deleted: bool) -> None:
+    async def story(rig: Rig) -> None:
+        known = rig.one.peek_bucket("b")
+        await asyncio.sleep(CACHE_S)
+        await rig.one.registers.read(bucket_key("b"), with_data=True)  # as any read, it has nodes asked in time
+        assert known is not None and rig.one.peek_bucket("b") is known
+        versioned = partial(rig.two.configure_bucket, edit=lambda state: replace(state, versioning=ENABLED))
+        await (rig.two.delete_bucket if is_deleted else versioned)("b")
+        await asyncio.sleep(CACHE_S)
+        assert rig.one.peek_bucket("b") is None
+        while rig.one.registers.peek(bucket_key("b")) is None:
+            await rig.one.registers.read(bucket_key("b"), with_data=True)
+        found = rig.one.peek_bucket("b")
+        assert (found and found.versioning) == (None if is_deleted else ENABLED)
 
     play(story)
