@@ -5,9 +5,9 @@ connection, but for one word in `Connection`, and the length and the `Expect` of
 Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`), by the
 same functions.
 
-Requests that one client has signed in one second often differ only in path, signature, ids of the call, range and
-ETags. All else, their *form*, is read once. With range and ETags, and without the time of signing, it is their *gist*,
-which stays the same from second to second.
+Requests that one client has signed in one second often differ only in path, signature, ids of the call, range, ETags
+and whom a proxy names. All else, their *form*, is read once. With the last three, and without the time of signing, it
+is their *gist*, which stays the same from second to second.
 """
 
 from __future__ import annotations
@@ -47,13 +47,13 @@ OPERATIONS: Final = (
     Operation.GET_BUCKET_LOCATION,
 )  # fmt: skip
 FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
-# SDKs number their calls, and some sign the number; proxies, CDNs and tracers add theirs. Nothing here reads one.
-CALL_IDS: Final = ("amz-sdk-invocation-id", "x-request-id", "traceparent", "x-amzn-trace-id", "cf-ray", "x-varnish")
+# SDKs number their calls, and some sign the number; proxies, CDNs and tracers add their marks. Nobody reads one.
+CALL_IDS: Final = ("amz-sdk-invocation-id", "x-request-id", "traceparent", "x-amzn-trace-id", "cf-ray", "x-real-ip")
 
 _PARTS: Final = re.compile(r"(GET|HEAD|PUT|DELETE) (/[!$->@-~]*)")  # no space, '"', '#' or '?' in the path
 _REST: Final = re.compile(r"(\?[!$-~]*)? HTTP/(1\.[01])((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
-_OWN_NAMES: Final = "|".join((*CALL_IDS, "range", "if-match", "if-none-match"))  # no form reads these
-_OWN: Final = re.compile(rf"\r\n((?ai:{_OWN_NAMES})): ([!-~]+)(?=\r)")
+_OWN_NAMES: Final = "|".join((*CALL_IDS, "range", "if-match", "if-none-match", "x-forwarded-for"))
+_OWN: Final = re.compile(rf"\r\n((?ai:{_OWN_NAMES})): ([!-~]++(?: [!-~]++)*+)(?=\r)")  # no form reads these
 _GAP: Final = "-"  # in the place of their values
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header

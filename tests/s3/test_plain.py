@@ -105,13 +105,13 @@ def test_urls_that_were_signed_together_are_read_once_and_each_is_verified(
     assert fetch(of_y) == (200, b"two")
 
 
-def test_ranges_and_etags_share_a_form(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ranges_etags_and_clients_of_a_proxy_share_a_form(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     url, etag = signed(world.client()), f'"{md5(b"one").hexdigest()}"'
-    assert fetch(url, **{"Range": "bytes=0-", "If-None-Match": "x"}) == (206, b"one")
+    assert fetch(url, **{"Range": "bytes=0-", "If-None-Match": "x", "X-Forwarded-For": "::1"}) == (206, b"one")
     monkeypatch.setattr("gateway.app.parse_target", refuse)
     monkeypatch.setattr(plain, "_form", refuse)
-    assert fetch(url, **{"Range": "bytes=1-", "If-None-Match": "y"}) == (206, b"ne")
-    assert fetch(url, **{"Range": "bytes=0-0", "If-None-Match": etag}) == (304, b"")
+    assert fetch(url, **{"Range": "bytes=1-", "If-None-Match": "y", "X-Forwarded-For": "::2"}) == (206, b"ne")
+    assert fetch(url, **{"Range": "bytes=0-0", "If-None-Match": etag, "X-Forwarded-For": "::3, ::4"}) == (304, b"")
 
 
 def test_it_ends_when_it_says(world: World) -> None:
