@@ -97,7 +97,10 @@ class Gateway:
         if self.settings.proxies:
             protocols = headers.getall("X-Forwarded-Proto", (None,))
             client = self._proxies.client_of(client, ",".join(headers.getall("X-Forwarded-For", ())), protocols[-1])
-        return self.new_trace(client, request.method, request.raw_path.partition("?")[0])
+        trace = self.new_trace(client, request.method, request.raw_path.partition("?")[0])
+        if "Upgrade" in headers:  # the parser has dropped what came with it, and could take a body for a request
+            trace.is_last = lambda: True
+        return trace
 
     def new_trace(self, client: Client, method: str, path: str) -> Trace:
         request_id, now = self._new_id(), self.settings.clock.monotonic()
@@ -231,7 +234,7 @@ class Gateway:
                 stamp(response, trace, now_ms)
                 if not isinstance(source, bytes):
                     close_if_unread(source, trace, response)
-                if self.draining:  # where the headers have left, they may have promised that the connection stays
+                if trace.is_last():  # where the headers have left, they may have promised that the connection stays
                     response.force_close()
             self._note(response, trace, ended, now_ms)
             return response

@@ -18,7 +18,7 @@ from functools import partial
 from math import inf
 from typing import Any, cast
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 from aiohttp.http import RawRequestMessage
 from aiohttp.http_exceptions import LineTooLong
 
@@ -84,6 +84,7 @@ class _Connection(Lender):
         "_answered",
         "_begin",
         "_begun",
+        "_body",
         "_coming",
         "_gateway",
         "_handling",
@@ -108,6 +109,7 @@ class _Connection(Lender):
         self._has_begun = False  # to wait for requests
         self._has_ended = False  # the client has closed its direction
         self._answered = 0  # of the requests that were parsed; not one after which the connection ends
+        self._body: StreamReader | None = None  # of the last that was parsed, until it has come
         self._begun: Begun | None = None  # the next request to be handled
         self._held: bytes | bytearray = b""  # that one, while it is kept from the parser: it may be answered without
         self._coming: Coming | None = None  # its body, until that is whole
@@ -132,15 +134,15 @@ class _Connection(Lender):
             _send_unpaced(transport)
         if self._begin:
             self._left = left_of_request(self._begin)
-            super().data_received(self._begin)
+            self._parse(self._begin)
 
     def data_received(self, data: bytes) -> None:
         if self._coming is not None and data and self._holds_more(self._coming, data):
             return
-        sharing, transport, size = self._gateway.sharing, self.transport, len(data)
+        sharing, transport = self._gateway.sharing, self.transport
         self._catch_up()
         if data and transport is not None:
-            if self._left == LOST and self._is_waiting():
+            if self._left == LOST and self._answered == self._request_count and self._is_behind_body():
                 data = self._find_place(data)
             elif self._left:
                 self._left = max(LOST, self._left - len(data)) if self._left > 0 else LOST
@@ -150,10 +152,22 @@ class _Connection(Lender):
                 if self._answers_at_once(transport, data):
                     return
                 self._left = left_of_request(data)
+        self._parse(data)
+
+    def _parse(self, data: bytes) -> None:
+        count, is_head = self._request_count, self._is_behind_body()
         super().data_received(data)
-        self._unended = self._unended + size if self._is_waiting() else 0
-        if self._unended > UNENDED_BYTES_MAX:
-            self.force_close()
+        if self._request_count > count:
+            self._body, self._unended = self._messages[-1][1], 0
+        elif is_head:
+            self._unended += len(data)
+            if self._unended > UNENDED_BYTES_MAX:
+                self.force_close()
+        if self._is_behind_body():
+            self._body = None  # it may hold what nobody has read
+
+    def _is_behind_body(self) -> bool:
+        return self._body is None or self._body.is_eof()
 
     def _find_place(self, data: bytes) -> bytes:
         """After chunks, or requests that came in pieces or together: else a proxy's connection would be slow for ever.
@@ -161,10 +175,10 @@ class _Connection(Lender):
         end = data.find(b"\r\n\r\n") + 4
         if end < 4:
             return data
-        super().data_received(data[: end - 1])
+        self._parse(data[: end - 1])
         if self._messages:
             return data[end - 1 :]
-        super().data_received(data[end - 1 : end])
+        self._parse(data[end - 1 : end])
         rest = data[end:]
         if self._messages and isinstance(head := self._messages[0][0], RawRequestMessage):
             lines = [head.method.encode() + b" ", *map(b": ".join, head.raw_headers), b"", rest]
@@ -254,7 +268,7 @@ class _Connection(Lender):
         and what was not is parsed."""
         if self._held:
             request, self._held = self._held, b""
-            super().data_received(bytes(request))
+            self._parse(bytes(request))
         elif self.transport in self._outbox.waiting:
             self._outbox.send()
 
@@ -300,7 +314,7 @@ class _Connection(Lender):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """One at work stays begun: if it was parsed too, `handle` is still to come, and must not do it again."""
-        begun, self._held = self._begun, b""
+        begun, self._held, self._body = self._begun, b"", None
         if begun is not None and begun.looking is not None and begun.body is None:
             self._begun = None
             begun.looking.task.cancel()

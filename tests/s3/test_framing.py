@@ -6,18 +6,22 @@ import asyncio
 import random
 import re
 from itertools import accumulate, pairwise
+from typing import Any
 
 import pytest
 
-from tests.s3.rig import Rig
+from tests.s3.rig import Rig, X
 from tests.s3.rig import rig as rig
-from tests.s3.test_unparsed import LARGE, stored
+from tests.s3.test_unparsed import LARGE, at_one_moment, stored
+
+
+def connection_of(rig: Rig) -> Any:
+    return next(one for one in rig.gateway.running._server.connections if one.peername == rig.line.getsockname())
 
 
 def deliver(rig: Rig, *pieces: bytes) -> list[int]:
     """Each by itself, and with time to act on it. What the connection then expects of the last request."""
-    connections = rig.gateway.running._server.connections
-    (connection,) = (one for one in connections if one.peername == rig.line.getsockname())
+    connection = connection_of(rig)
 
     async def give(piece: bytes) -> int:
         for _ in range(20):
@@ -43,6 +47,12 @@ def test_answers_become_ready_again(rig: Rig, how: str) -> None:
     assert rig.becomes_ready(get)
 
 
+def test_also_for_a_client_that_asks_the_moment_it_is_answered(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    get = rig.request()
+    monkeypatch.setattr("gateway.server._Connection._is_waiting", lambda _: False)
+    assert rig.ask(chunked(rig, b"a")).status == 403 and rig.becomes_ready(get)
+
+
 def test_a_long_body_behind_a_head_in_pieces_is_taken_to_its_end(rig: Rig) -> None:
     put = rig.request(method="PUT", more=f"Content-Length: {len(LARGE)}\r\n")
     assert deliver(rig, put[:-9], put[-9:] + LARGE[:7])[-1] == len(LARGE) - 7
@@ -64,3 +74,16 @@ def test_however_requests_are_cut_what_is_expected_is_their_rest(rig: Rig) -> No
         assert [rig.hear().status for _ in requests] == [403 if one is kinds[-1] else 200 for one in requests]
         found += sum(before < 0 <= after for before, after in pairwise(lefts))
     assert found > 10
+
+
+@pytest.mark.parametrize("size", [3, 100_000])
+def test_nothing_is_done_behind_an_offer_to_upgrade(rig: Rig, size: int) -> None:
+    """The parser drops what has come with it, here the head of a request; and would take its body for the next."""
+    rig.s3.put_object(**X, Body=LARGE[:size])
+    inner, offer = rig.request(method="DELETE"), rig.request(more="Connection: upgrade\r\nUpgrade: h2c\r\n")
+    with at_one_moment(rig):
+        connection = connection_of(rig)
+        for piece in (offer + rig.request(method="PUT", more=f"Content-Length: {len(inner)}\r\n"), inner):
+            rig.gateway.loop.call_soon_threadsafe(connection.data_received, piece)
+    heard = rig.hear()
+    assert heard.body == stored(rig) and heard.headers["Connection"] == "close" and rig.file.read() == b""

@@ -59,6 +59,15 @@ def test_a_head_without_end_is_not_held_but_many_in_pieces_are_served(rig: Rig) 
         assert rig.file.read() == b""
 
 
+def test_nor_is_it_held_behind_a_request_that_waits(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    release = rig.hold_reads(monkeypatch)
+    rig.line.sendall(rig.request())
+    with contextlib.suppress(ConnectionError):
+        rig.line.sendall(rig.request(more=LONG * 100)[:-2])
+        assert rig.file.read() == b""
+    release()
+
+
 @pytest.mark.parametrize(("behind", "each"), [(b"?", b"a%d&"), (b"SignedHeaders=", b"a%d;")])
 def test_parameters_and_signed_names_are_counted(rig: Rig, behind: bytes, each: bytes) -> None:
     heard = rig.ask(rig.request().replace(behind, behind + b"".join(each % number for number in range(FIELDS_MAX))))
