@@ -87,3 +87,8 @@ def test_nothing_is_done_behind_an_offer_to_upgrade(rig: Rig, size: int) -> None
             rig.gateway.loop.call_soon_threadsafe(connection.data_received, piece)
     heard = rig.hear()
     assert heard.body == stored(rig) and heard.headers["Connection"] == "close" and rig.file.read() == b""
+
+
+def test_an_upload_that_offers_to_upgrade_is_stored_whole(rig: Rig) -> None:
+    more = f"Connection: upgrade\r\nUpgrade: h2c\r\nContent-Length: {len(LARGE)}\r\n"
+    assert rig.ask(rig.request(method="PUT", more=more) + LARGE).status == 200 and stored(rig) == LARGE
