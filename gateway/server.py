@@ -1,7 +1,7 @@
 """The gateway's HTTP server: listening, connections and their end, on aiohttp's low-level `web.Server`.
 
-Where a request begins, its connection may go to another process (`gateway.sharing`), or it may be plain
-(`gateway.plain`): then it is held back from the parser while its answer is made. Whatever else happens on the
+Where a request begins (`gateway.framing`), its connection may go to another process (`gateway.sharing`), or it may be
+plain (`gateway.plain`): then it is held back from the parser while its answer is made. Whatever else happens on the
 connection meanwhile has it parsed after all, and its handler takes over what was begun. All others go to `gateway.app`.
 """
 
@@ -18,22 +18,21 @@ from functools import partial
 from math import inf
 from typing import Any, cast
 
-from aiohttp import StreamReader, web
-from aiohttp.http import RawRequestMessage
+from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
 from gateway import coming
 from gateway.accepting import Listener
 from gateway.app import Begun, Gateway, Last
 from gateway.coming import Coming
+from gateway.framing import Framed
 from gateway.handlers.callers import Client
 from gateway.handlers.responses import Whole, failure, stamp
-from gateway.intake import Lender
 from gateway.port import Engine
 from gateway.s3.errors import S3Error
-from gateway.s3.target import FIELDS_MAX, HEADERS_BYTES_MAX
+from gateway.s3.target import FIELDS_MAX
 from gateway.settings import GatewaySettings
-from gateway.sharing import LOST, Line, Sharing, left_of_request
+from gateway.sharing import Line, Sharing
 from objstore.model.errors import ConfigError
 from objstore.model.traffic import Traffic
 
@@ -41,7 +40,6 @@ _log = logging.getLogger("gateway")
 
 LINE_BYTES_MAX = 16 * 1024  # request line: a key of 1024 bytes, percent-encoded, and a presigned query
 HEADER_BYTES_MAX = 16 * 1024  # one header
-UNENDED_BYTES_MAX = 4 * HEADERS_BYTES_MAX  # of a head: so far its end is waited for, to say that it is too long
 READ_BUFFER_BYTES = 64 * 1024  # twice this is read of a body that nobody has asked for yet
 _BUG = "a bug: no ready answer could be made, so the request takes the slower way; please report this"
 _LOOPBACK = ("127.0.0.1", "::1")
@@ -75,16 +73,14 @@ class _Outbox:
                 transport.write(response)
 
 
-class _Connection(Lender):
+class _Connection(Framed):
     """What aiohttp refuses before there is a request (a bad request line, header or length) is an S3 error too.
 
     `begin`: the first bytes of a request that another process has read."""
 
     __slots__ = (
-        "_answered",
         "_begin",
         "_begun",
-        "_body",
         "_coming",
         "_gateway",
         "_handling",
@@ -93,7 +89,6 @@ class _Connection(Lender):
         "_held",
         "_outbox",
         "_peer",
-        "_unended",
         "_unsent",
         "_watch",
     )
@@ -103,13 +98,8 @@ class _Connection(Lender):
         self._gateway = manager.gateway
         self._outbox = manager.outbox
         self._begin = begin
-        self._intake = None
-        self._left = 0  # bytes of the request that are still to come, or LOST
-        self._unended = 0  # bytes of a head that the parser holds
         self._has_begun = False  # to wait for requests
         self._has_ended = False  # the client has closed its direction
-        self._answered = 0  # of the requests that were parsed; not one after which the connection ends
-        self._body: StreamReader | None = None  # of the last that was parsed, until it has come
         self._begun: Begun | None = None  # the next request to be handled
         self._held: bytes | bytearray = b""  # that one, while it is kept from the parser: it may be answered without
         self._coming: Coming | None = None  # its body, until that is whole
@@ -133,57 +123,21 @@ class _Connection(Lender):
         if remote in _LOOPBACK:
             _send_unpaced(transport)
         if self._begin:
-            self._left = left_of_request(self._begin)
-            self._parse(self._begin)
+            self._parse_begin(self._begin)
 
     def data_received(self, data: bytes) -> None:
         if self._coming is not None and data and self._holds_more(self._coming, data):
             return
         sharing, transport = self._gateway.sharing, self.transport
         self._catch_up()
-        if data and transport is not None:
-            if self._left == LOST and self._answered == self._request_count and self._is_behind_body():
-                data = self._find_place(data)
-            elif self._left:
-                self._left = max(LOST, self._left - len(data)) if self._left > 0 else LOST
-            else:
-                if sharing is not None and self._is_waiting() and sharing.gives(transport, data):
-                    return
-                if self._answers_at_once(transport, data):
-                    return
-                self._left = left_of_request(data)
-        self._parse(data)
-
-    def _parse(self, data: bytes) -> None:
-        count, is_head = self._request_count, self._is_behind_body()
-        super().data_received(data)
-        if self._request_count > count:
-            self._body, self._unended = self._messages[-1][1], 0
-        elif is_head:
-            self._unended += len(data)
-            if self._unended > UNENDED_BYTES_MAX:
-                self.force_close()
-        if self._is_behind_body():
-            self._body = None  # it may hold what nobody has read
-
-    def _is_behind_body(self) -> bool:
-        return self._body is None or self._body.is_eof()
-
-    def _find_place(self, data: bytes) -> bytes:
-        """After chunks, or requests that came in pieces or together: else a proxy's connection would be slow for ever.
-        Only the parser knows where a head ends: at the one byte that makes a request. Returns what it has not got."""
-        end = data.find(b"\r\n\r\n") + 4
-        if end < 4:
-            return data
-        self._parse(data[: end - 1])
-        if self._messages:
-            return data[end - 1 :]
-        self._parse(data[end - 1 : end])
-        rest = data[end:]
-        if self._messages and isinstance(head := self._messages[0][0], RawRequestMessage):
-            lines = [head.method.encode() + b" ", *map(b": ".join, head.raw_headers), b"", rest]
-            self._left = left_of_request(b"\r\n".join(lines))
-        return rest
+        if not data or transport is None:
+            self._parse(data)
+        elif self._left:
+            self._parse_more(data)
+        elif sharing is not None and self._is_waiting() and sharing.gives(transport, data):
+            return
+        elif not self._answers_at_once(transport, data):
+            self._parse_begin(data)
 
     def _holds_more(self, body: Coming, data: bytes) -> bool:
         """False: the parser has to get them, too. It sees all of a request or nothing, so takes no body for one."""
@@ -314,7 +268,7 @@ class _Connection(Lender):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """One at work stays begun: if it was parsed too, `handle` is still to come, and must not do it again."""
-        begun, self._held, self._body = self._begun, b"", None
+        begun, self._held = self._begun, b""
         if begun is not None and begun.looking is not None and begun.body is None:
             self._begun = None
             begun.looking.task.cancel()

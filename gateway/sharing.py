@@ -23,9 +23,6 @@ BUSY: Final = 0.7  # of a core, used by the event loop: beyond it requests wait 
 CALM: Final = 0.6  # what two do together, and one can do alone
 MARGIN: Final = 0.2  # a smaller difference is none
 BEGIN_BYTES_MAX: Final = 64 << 10  # of a request, that go with its connection
-LOST: Final = -1  # nobody knows where the next request begins
-_METHODS: Final = (b"get ", b"head ", b"put ", b"post ", b"delete ", b"options ")  # CONNECT and PRI end otherwise
-_DIGITS_MAX: Final = 20  # of a length; `int` refuses some thousands
 
 
 class Line(Protocol):
@@ -40,19 +37,6 @@ class Line(Protocol):
     def give(self, transport: asyncio.Transport, begin: bytes) -> bool: ...
 
     def close(self) -> None: ...
-
-
-def left_of_request(begin: bytes) -> int:
-    """How many bytes of the request that begins so are still to come, or LOST."""
-    end = begin.find(b"\r\n\r\n")
-    head = begin[: end + 2].lower()
-    if end < 0 or not head.startswith(_METHODS) or b"\r\ntransfer-encoding:" in head or b"\r\nupgrade:" in head:
-        return LOST
-    _, found, rest = head.partition(b"\r\ncontent-length:")
-    length = rest[: rest.find(b"\r")].strip() if found else b"0"
-    if not length.isdigit() or len(length) > _DIGITS_MAX:
-        return LOST
-    return max(LOST, end + 4 + int(length) - len(begin))  # more than one request: LOST, too
 
 
 def surplus(mine: float, other: float, active: int, *, helps: bool) -> int:

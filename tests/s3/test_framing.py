@@ -10,9 +10,32 @@ from typing import Any
 
 import pytest
 
+from gateway.framing import LOST, left_of_request
 from tests.s3.rig import Rig, X
 from tests.s3.rig import rig as rig
 from tests.s3.test_unparsed import LARGE, at_one_moment, stored
+
+
+@pytest.mark.parametrize(
+    ("begin", "left"),
+    [
+        (b"GET /a HTTP/1.1\r\nHost: b\r\n\r\n", 0),
+        (b"PUT /a HTTP/1.1\r\nContent-Length: 5\r\n\r\n", 5),
+        (b"PUT /a HTTP/1.1\r\ncontent-length:5 \r\nHost: b\r\n\r\nhel", 2),
+        (b"PUT /a HTTP/1.1\r\nContent-Length: 5\r\n\r\nhello", 0),
+        (b"PUT /a HTTP/1.1\r\nContent-Length: 5\r\n\r\nhelloGET", LOST),
+        (b"PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", LOST),
+        (b"PUT /a HTTP/1.1\r\nContent-Length: five\r\n\r\n", LOST),
+        (b"CONNECT a:1 HTTP/1.1\r\nContent-Length: 5\r\n\r\nhello", LOST),
+        (b"PRI * HTTP/2.0\r\n\r\n", LOST),
+        (b"GET /a HTTP/1.1\r\nUpgrade: websocket\r\n\r\n", LOST),
+        pytest.param(b"PUT /a HTTP/1.1\r\nContent-Length: %b\r\n\r\n" % (b"9" * 5000), LOST, id="endless length"),
+        (b"GET /a HTTP/1.1\r\nHost: b\r\n", LOST),
+        (b"GET /a HTTP/1.1\r\n\r\nGET /b HTTP/1.1\r\n\r\n", LOST),
+    ],
+)
+def test_where_the_next_request_begins(begin: bytes, left: int) -> None:
+    assert left_of_request(begin) == left
 
 
 def connection_of(rig: Rig) -> Any:

@@ -9,11 +9,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from gateway.framing import UNENDED_BYTES_MAX
 from gateway.s3 import sigv4
 from gateway.s3.cors import ASKED_MAX
 from gateway.s3.signature_faults import NOT_SEARCHED, SEARCHES_PER_S, explain
 from gateway.s3.target import FIELDS_MAX
-from gateway.server import UNENDED_BYTES_MAX
 from tests.s3.local_gateway import SECRET_KEY
 from tests.s3.rig import Rig
 from tests.s3.rig import rig as rig

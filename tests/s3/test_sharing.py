@@ -19,7 +19,7 @@ import pytest
 
 import gateway.sharing
 from gateway.server import RunningGateway, help_gateway
-from gateway.sharing import LOST, left_of_request, surplus
+from gateway.sharing import surplus
 from objstore.adapters import handover
 from objstore.adapters.handover import Line
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, SETTINGS, LocalGateway, local_gateway
@@ -137,28 +137,6 @@ def test_who_loses_its_helper_serves_alone(pair: Pair) -> None:
         for _ in range(10):
             assert wire.request("GET", "/shared/one").body == b"1"
     assert pair.served() == (before[0] + 10, before[1])
-
-
-@pytest.mark.parametrize(
-    ("begin", "left"),
-    [
-        (b"GET /a HTTP/1.1\r\nHost: b\r\n\r\n", 0),
-        (b"PUT /a HTTP/1.1\r\nContent-Length: 5\r\n\r\n", 5),
-        (b"PUT /a HTTP/1.1\r\ncontent-length:5 \r\nHost: b\r\n\r\nhel", 2),
-        (b"PUT /a HTTP/1.1\r\nContent-Length: 5\r\n\r\nhello", 0),
-        (b"PUT /a HTTP/1.1\r\nContent-Length: 5\r\n\r\nhelloGET", LOST),
-        (b"PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", LOST),
-        (b"PUT /a HTTP/1.1\r\nContent-Length: five\r\n\r\n", LOST),
-        (b"CONNECT a:1 HTTP/1.1\r\nContent-Length: 5\r\n\r\nhello", LOST),
-        (b"PRI * HTTP/2.0\r\n\r\n", LOST),
-        (b"GET /a HTTP/1.1\r\nUpgrade: websocket\r\n\r\n", LOST),
-        pytest.param(b"PUT /a HTTP/1.1\r\nContent-Length: %b\r\n\r\n" % (b"9" * 5000), LOST, id="endless length"),
-        (b"GET /a HTTP/1.1\r\nHost: b\r\n", LOST),
-        (b"GET /a HTTP/1.1\r\n\r\nGET /b HTTP/1.1\r\n\r\n", LOST),
-    ],
-)
-def test_where_the_next_request_begins(begin: bytes, left: int) -> None:
-    assert left_of_request(begin) == left
 
 
 def test_work_goes_to_who_has_less_and_comes_back_when_there_is_little() -> None:
