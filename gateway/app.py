@@ -117,6 +117,8 @@ class Gateway:
     def at_once(self, connection: web.RequestHandler, request: bytes, peer: Client) -> bytes | Begun | None:
         """The whole response, counted and logged. Else this request has to be handled, unless `looked` answers it."""
         if not request.startswith((b"GET ", b"HEAD ")):
+            if request.startswith(b"OPTIONS "):
+                return self._preflight(request, peer)
             return self._begin_write(connection, request)
         if len(request) > PLAIN_BYTES_MAX:
             return None
@@ -139,6 +141,13 @@ class Gateway:
             return Begun(asked, began, made)
         self._take_on(connection)
         return Begun(asked, began, made, b"")
+
+    def _preflight(self, request: bytes, peer: Client) -> bytes | None:
+        clock = self.settings.clock
+        began = clock.monotonic()
+        asked = None if self.draining or len(request) > PLAIN_BYTES_MAX else self._plain.preflight(request)
+        answer = None if asked is None else self._ready.of_preflight(asked)
+        return None if answer is None else self._render(answer, peer.remote, began, clock.wall_ms())
 
     def _begin_write(self, connection: web.RequestHandler, request: bytes) -> Begun | None:
         clock = self.settings.clock

@@ -1,4 +1,4 @@
-"""Plain requests: those that come by the thousand (`OPERATIONS`), understood and authenticated without parser.
+"""Plain requests: those that come by the thousand (`OPERATIONS`, preflights), read and authenticated without parser.
 
 Plain is a whole head of HTTP/1.1 or 1.0 in visible ASCII, with no header twice and none that bears on body or
 connection, but for one word in `Connection`, and the length and the `Expect` of a PUT: what every parser reads alike.
@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Final
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 import msgspec
 from aiohttp import HttpVersion10, HttpVersion11
@@ -50,8 +51,11 @@ FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
 # SDKs number their calls, and some sign the number; proxies, CDNs and tracers add their marks. Nobody reads one.
 CALL_IDS: Final = ("amz-sdk-invocation-id", "x-request-id", "traceparent", "x-amzn-trace-id", "cf-ray", "x-real-ip")
 
-_PARTS: Final = re.compile(r"(GET|HEAD|PUT|DELETE) (/[!$->@-~]*)")  # no space, '"', '#' or '?' in the path
-_REST: Final = re.compile(r"(\?[!$-~]*)? HTTP/(1\.[01])((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
+_PATH: Final = "/[!$->@-~]*"  # no space, '"', '#' or '?'
+_QUERY: Final = re.compile(r"(?:\?[!$-~]*)?")
+_PARTS: Final = re.compile(f"(GET|HEAD|PUT|DELETE) ({_PATH})")
+_PREFLIGHT: Final = re.compile(f"OPTIONS ({_PATH}{_QUERY.pattern}) ")
+_FIELDS: Final = re.compile(r"HTTP/(1\.[01])((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
 _OWN_NAMES: Final = "|".join((*CALL_IDS, "range", "if-match", "if-none-match", "x-forwarded-for"))
 _OWN: Final = re.compile(rf"\r\n((?ai:{_OWN_NAMES})): ([!-~]++(?: [!-~]++)*+)(?=\r)")  # no form reads these
 _GAP: Final = "-"  # in the place of their values
@@ -85,6 +89,14 @@ class Reading(msgspec.Struct, frozen=True, gc=False):
     gist: str = ""  # of a plain read
 
 
+class Preflight(NamedTuple):
+    """Others may share its headers: they must not change."""
+
+    target: Target
+    headers: Mapping[str, str]
+    manner: Manner
+
+
 class _Form(msgspec.Struct, frozen=True):
     query: Query
     headers: Mapping[str, str]  # as they came
@@ -111,6 +123,18 @@ class PlainRequests:
             return None
         try:
             return self._read(parts[1], parts[2], text[parts.end() :], now)
+        except S3Error:
+            return None
+
+    def preflight(self, head: bytes) -> Preflight | None:
+        """As `read`, of an OPTIONS: browsers sign none, whatever its URL says."""
+        text = head.decode("latin-1")
+        line = _PREFLIGHT.match(text)
+        if line is None or (found := _shared_head("OPTIONS", text[line.end() :])) is None:
+            return None
+        headers, manner = found
+        try:
+            return Preflight(parse_target(line[1], headers["host"], self._domain), headers, manner)
         except S3Error:
             return None
 
@@ -167,14 +191,12 @@ def _apart(rest: str) -> tuple[str, dict[str, str]]:
 
 def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     """`rest`: all behind the path. `signature`: what was taken for that. S3Error."""
-    found = _REST.fullmatch(rest)
-    headers = _headers(method, found[3]) if found is not None else None
-    if found is None or headers is None:
+    raw_query, _, fields = rest.partition(" ")
+    head = _head(method, fields)
+    if head is None or not _QUERY.fullmatch(raw_query):
         return None
-    manner = _MANNERS.get((found[2], headers.get("connection", "").lower()))
-    if manner is None or (manner.version != HttpVersion11 and "expect" in headers):
-        return None
-    target = parse_target("/" + (found[1] or ""), "", None)
+    headers, manner = head
+    target = parse_target("/" + raw_query, "", None)
     query, all_headers = target.query, effective_headers(headers, target.query)
     if encryption.is_mentioned(all_headers) or sigv2.is_signed(target, headers):
         return None
@@ -194,6 +216,21 @@ def _gist(method: str, manner: Manner, query: Query, headers: Mapping[str, str],
     parameters = [pair for pair in query.pairs if pair[0] not in _OF_THE_MOMENT]
     fields = [pair for pair in headers.items() if pair[0] not in _HEADERS_OF_THE_MOMENT]
     return msgspec.json.encode((method, manner, claim and claim.credential.access_key, parameters, fields)).decode()
+
+
+def _head(method: str, fields: str) -> tuple[dict[str, str], Manner] | None:
+    """`fields`: all behind the target and its space."""
+    found = _FIELDS.fullmatch(fields)
+    headers = _headers(method, found[2]) if found is not None else None
+    if found is None or headers is None:
+        return None
+    manner = _MANNERS.get((found[1], headers.get("connection", "").lower()))
+    if manner is None or (manner.version != HttpVersion11 and "expect" in headers):
+        return None
+    return headers, manner
+
+
+_shared_head = lru_cache(maxsize=64)(_head)  # a page asks the same of each of its uploads
 
 
 def _headers(method: str, block: str) -> dict[str, str] | None:

@@ -7,8 +7,10 @@ INV-30: a ready answer is the one that the handler would make now. It is made by
 the request, from who is behind its key, from bucket and object, and from circumstances. The first is the name under
 which it is kept; the next are looked at each time before it is sent. Of circumstances only two may count, and are
 looked at too: whether the signature is valid, and the peer. What a policy decides by others (`gateway.leave`) is left
-to the handler, as are encrypted fragments, what needs a client's key, and every error but that there is no such key.
-That answer is never kept. One that was decrypted is: this memory has the keys of the cluster anyway.
+to the handler, as are encrypted fragments, what needs a client's key, and every error but two: that there is no such
+key, and that a private bucket is not for strangers. These answers are never kept, nor are those to preflights, which
+follow from the bucket alone. One that was decrypted is: this memory has the keys of the cluster anyway. What is
+answered at once is never in flight, so it is not told to slow down.
 """
 
 from __future__ import annotations
@@ -22,27 +24,27 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
+from gateway.handlers.access import is_private, not_for_strangers
 from gateway.handlers.call import Manner
 from gateway.handlers.callers import NOBODY, Caller, Callers, Client
+from gateway.handlers.cors import PREFLIGHT, rules_of
 from gateway.handlers.downloads import WHOLE_BYTES_MAX
 from gateway.handlers.encryption import opened
 from gateway.handlers.lifecycle import expiration_in
 from gateway.handlers.responses import SERVER, XML_TYPE, shown_path
 from gateway.leave import Leave, Leaves
-from gateway.plain import Reading
+from gateway.plain import Preflight, Reading
 from gateway.port import Engine
 from gateway.s3 import acls, cors, encryption
 from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error, from_model, render_error
 from gateway.s3.ranges import Slice
 from gateway.s3.reads import describe
-from gateway.s3.sigv4 import Auth, check_time
+from gateway.s3.sigv4 import Auth, anonymous, check_time
 from gateway.settings import GatewaySettings
 from objstore.engine.sealing import Sealing, unsealed_inline
 from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.engine.watching import Watch
-from objstore.model import bucketconfig
-from objstore.model.cors import BucketCors
 from objstore.model.errors import Corrupt, NoSuchKey, NotFound
 from objstore.model.limits import MIB
 from objstore.model.turnover import Comers, Turnover
@@ -50,6 +52,7 @@ from objstore.model.turnover import Comers, Turnover
 BYTES_MAX: Final = 64 * MIB  # where the settings allow no more
 UNUSED_MS: Final = 30_000  # then an answer makes room for any other: most URLs are signed anew some time
 _OBJECTS_BYTES: Final = 1200  # what Python needs for an answer besides the bytes in it
+_UNSIGNED: Final = anonymous({})
 _SHORTENING: Final = frozenset(("range", "if-none-match", "if-modified-since"))
 
 
@@ -143,6 +146,8 @@ class ReadyAnswers:
     ) -> Answer | Looking | None:
         """`asked`: what the request says. None: it has to be handled."""
         bucket, key, version_id = asked.target.bucket, asked.target.key, asked.target.query.get("versionId")
+        if asked.caller is NOBODY and (known := self._engine.peek_bucket(bucket or "")) and is_private(known):
+            return _refusal(asked, known, not_for_strangers())
         if bucket is None or key is None:
             return None
         name = asked.gist + asked.target.path
@@ -219,9 +224,22 @@ class ReadyAnswers:
         is_same = self._engine.peek_bucket(bucket.name) is bucket  # it was read anew, and its policy with it
         if type(missing) is not NoSuchKey or not is_same or not self._leaves.to_know(asked, peer, bucket):
             return None
-        answer = _answer(asked, bucket, 404, {"Content-Type": XML_TYPE}, b"", 0 if asked.method == "HEAD" else None)
-        answer.error = from_model(missing)
-        return answer
+        return _refusal(asked, bucket, from_model(missing))
+
+    def of_preflight(self, asked: Preflight) -> Answer | None:
+        """That the rules of its bucket allow. None: it has to be handled."""
+        target, manner = asked.target, asked.manner
+        bucket = self._engine.peek_bucket(target.bucket or "")
+        if bucket is None:
+            return None
+        try:
+            headers = cors.preflight(rules_of(bucket), asked.headers, of_object=target.key is not None)
+        except S3Error:
+            return None
+        return Answer(
+            _UNSIGNED, NOBODY, _head(manner, 200, headers, 0), b"", manner.stays, PREFLIGHT,
+            asked.headers.get("x-forwarded-for", ""), "OPTIONS", shown_path(target.path), 200, 0,
+        )  # fmt: skip
 
     def _keep(self, name: bytes | str, answer: Answer, watch: Watch, peer: Client | None, now_ms: int) -> None:
         weight = len(name) + len(answer.head) + len(answer.body) + len(answer.path) + watch.weight + _OBJECTS_BYTES
@@ -242,19 +260,29 @@ class ReadyAnswers:
         self._bytes -= self._answers.pop(name).weight
 
 
+def _refusal(asked: Reading, bucket: BucketInfo, error: S3Error) -> Answer:
+    length = 0 if asked.method == "HEAD" else None
+    answer = _answer(asked, bucket, error.status, {"Content-Type": XML_TYPE}, b"", length)
+    answer.error = error
+    return answer
+
+
 def _answer(
     asked: Reading, bucket: BucketInfo, status: int, headers: dict[str, str], body: bytes, length: int | None
 ) -> Answer:
-    """`length` None: its head does not say one."""
     if cors.ORIGIN in asked.headers:
-        headers |= cors.actual(bucketconfig.get(bucket.config, BucketCors), asked.method, asked.headers)
-    head = _beginning(asked.manner, status) + "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-    if length is not None:
-        head += f"Content-Length: {length}\r\n"
+        headers |= cors.actual(rules_of(bucket), asked.method, asked.headers)
+    head = _head(asked.manner, status, headers, length)
     return Answer(
         asked.auth, asked.caller, head, body, asked.manner.stays, asked.operation.value,
         asked.headers.get("x-forwarded-for", ""), asked.method, shown_path(asked.target.path), status, length or 0,
     )  # fmt: skip
+
+
+def _head(manner: Manner, status: int, headers: dict[str, str], length: int | None) -> str:
+    """`length` None: it does not say one."""
+    head = _beginning(manner, status) + "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+    return head if length is None else f"{head}Content-Length: {length}\r\n"
 
 
 @cache

@@ -230,7 +230,7 @@ class Access:
         """Whoever signed is told what to ask for; anybody else only that it is not theirs."""
         principal = self.caller.principal
         if principal is None:
-            return S3Error("AccessDenied", "Anonymous access is not allowed: the request has no signature.")
+            return not_for_strangers()
         if decision.denied:
             why = f"with an explicit deny: {decision.denied}"
         else:
@@ -238,6 +238,15 @@ class Access:
         shown = need.resource
         message = f"{principal.arn} is not authorized to perform: {need.action} on resource: {shown} {why}."
         return S3Error("AccessDenied", message)
+
+
+def not_for_strangers() -> S3Error:
+    return S3Error("AccessDenied", "Anonymous access is not allowed: the request has no signature.")
+
+
+def is_private(bucket: BucketInfo) -> bool:
+    """True: who has not signed may do nothing there, as it has no policy and ACLs do not count in it."""
+    return policy_of(bucket)[0] is None and acl_of(bucket) is None
 
 
 def by_policies(

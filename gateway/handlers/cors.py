@@ -19,6 +19,7 @@ from gateway.s3 import cors
 from gateway.s3.errors import S3Error
 from gateway.s3.names import check_bucket_name
 from gateway.s3.target import Target
+from objstore.engine.types import BucketInfo
 from objstore.model import bucketconfig
 from objstore.model.cors import BucketCors
 from objstore.model.errors import NoSuchBucket, ObjstoreError
@@ -64,5 +65,9 @@ async def headers_for(engine: Engine, target: Target, method: str, headers: Mapp
         return {}
 
 
+def rules_of(bucket: BucketInfo) -> BucketCors | None:
+    return bucketconfig.get(bucket.config, BucketCors)
+
+
 async def _rules(engine: Engine, bucket: str) -> BucketCors | None:
-    return bucketconfig.get((await engine.get_bucket(bucket, fresh=False)).config, BucketCors)
+    return rules_of(await engine.get_bucket(bucket, fresh=False))
