@@ -7,7 +7,7 @@ EncodingType=url, so a client that looks can tell. Times are shown in whole seco
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from email.utils import format_datetime
 from functools import lru_cache
@@ -28,8 +28,9 @@ from gateway.s3.owners import Owner
 from gateway.s3.target import percent_encode, percent_encode_paths
 from gateway.s3.xml import document, element, escape, escape_all, representable
 from objstore.engine.types import BucketEntry, ObjectPage, PartPage, UploadPage, VersionEntry, VersionPage
-from objstore.model.records import ListEntry
+from objstore.model.records import decode_entries
 
+RUN = 128  # entries of a list that are decoded and written at a time
 _STORAGE_CLASS = "<StorageClass>STANDARD</StorageClass>"
 # Dates are put together from these and their day: a `datetime` for each key would be half the cost of a list.
 _SECONDS = tuple(f"{second:02}" for second in range(60))
@@ -119,7 +120,7 @@ def _grantee(owner: Owner, who: str) -> str:
 def list_objects(bucket: str, params: ObjectsParams, page: ObjectPage, owner: Owner) -> bytes:
     """Both versions."""
     shown = (params.prefix, params.delimiter, params.marker, params.start_after, page.next_after)
-    names, url = _name_writer(params.url_encoding, shown, page.keys, page.prefixes)
+    names, url = _name_writer(params.url_encoding, shown, [b"".join(page.names).decode()], page.prefixes)
     head = element("Name", bucket) + names("Prefix", params.prefix)
     if params.version == 1:
         head += names("Marker", params.marker)
@@ -132,26 +133,28 @@ def list_objects(bucket: str, params: ObjectsParams, page: ObjectPage, owner: Ow
         head += names("Delimiter", params.delimiter)
     head += _encoding(url) + element("IsTruncated", page.truncated)
     with_owner = _owner(owner) if params.version == 1 or params.fetch_owner else ""
-    contents = _contents(_written(page.keys, url), page.entries, with_owner)
-    return document("ListBucketResult", head, contents, _prefixes(names, page.prefixes))
+    return document("ListBucketResult", head, *_contents(page, url, with_owner), _prefixes(names, page.prefixes))
 
 
-def _contents(keys: Sequence[str], entries: Sequence[ListEntry], owner: str) -> str:
-    """Column by column: no string is made for an entry, and nothing that many have in common is made for each."""
-    if not keys:
-        return ""
-    seconds, extras = [entry.modified_ms // 1000 for entry in entries], [entry.extra for entry in entries]
-    dates = {second: f"</Key><LastModified>{_iso_second(second)}</LastModified><ETag>&quot;" for second in set(seconds)}
-    kinds = {extra: f"&quot;</ETag>{_checksum_kind(extra)}<Size>" for extra in set(extras)}
+def _contents(page: ObjectPage, url: bool, owner: str) -> Iterator[str]:
+    """Column by column: no string is made for an entry, and nothing that many have in common is made for each.
+
+    In runs, so that the objects of each take the places of those before. In a process that has run for a while free
+    places lie all over its heap, and to reach ten thousand of them takes longer than all else that is done here."""
     begin, end = "<Contents><Key>", f"</Size>{owner}{_STORAGE_CLASS}</Contents>"
-    pieces = [end + begin] * (6 * len(keys) + 1)
-    pieces[0], pieces[-1] = begin, end
-    pieces[1::6] = keys
-    pieces[2::6] = map(dates.__getitem__, seconds)
-    pieces[3::6] = escape_all([entry.etag for entry in entries])
-    pieces[4::6] = map(kinds.__getitem__, extras)
-    pieces[5::6] = [f"{entry.size}" for entry in entries]
-    return "".join(pieces)
+    for at in range(0, len(page.names), RUN):
+        entries = decode_entries(page.listings[at : at + RUN])
+        seconds, extras = [entry.modified_ms // 1000 for entry in entries], [entry.extra for entry in entries]
+        dates = {one: f"</Key><LastModified>{_iso_second(one)}</LastModified><ETag>&quot;" for one in set(seconds)}
+        kinds = {extra: f"&quot;</ETag>{_checksum_kind(extra)}<Size>" for extra in set(extras)}
+        pieces = [end + begin] * (6 * len(entries) + 1)
+        pieces[0], pieces[-1] = begin, end
+        pieces[1::6] = _written(list(map(bytes.decode, page.names[at : at + RUN])), url)
+        pieces[2::6] = map(dates.__getitem__, seconds)
+        pieces[3::6] = escape_all([entry.etag for entry in entries])
+        pieces[4::6] = map(kinds.__getitem__, extras)
+        pieces[5::6] = [f"{entry.size}" for entry in entries]
+        yield "".join(pieces)
 
 
 def list_versions(bucket: str, params: VersionsParams, page: VersionPage, owner: Owner) -> bytes:
@@ -195,7 +198,7 @@ def _checksum_kind(extra: str) -> str:
 
 
 def _continuation(params: ObjectsParams, page: ObjectPage, names: Callable[[str, str], str]) -> str:
-    text = element("KeyCount", len(page.keys) + len(page.prefixes))
+    text = element("KeyCount", len(page.names) + len(page.prefixes))
     if params.token is not None:
         text += element("ContinuationToken", params.token)
     if page.truncated:

@@ -113,9 +113,13 @@ class Known:
         held = self._partitions.get(key)
         if held is None or held.awaits:
             return None
-        behind, ahead, until = held.around(start)
+        begin, until = held.range_of(start)
+        if until >= (end or _LAST):
+            return None
+        first, here, last = map(held.count_below, (begin, start, until))
+        behind, ahead = here - first, last - here
         wanted = min(behind, AHEAD_PAGES * limit, SCAN_RECORDS_MAX)
-        if behind < WALK_PAGES * limit or ahead >= wanted + limit or until >= (end or _LAST):
+        if behind < WALK_PAGES * limit or ahead >= wanted + limit:
             return None
         held.awaits = Sequel(key, until, end, wanted)
         return held.awaits
@@ -156,21 +160,21 @@ class _Partition:
             return None
         until = min(self._untils[at], end)
         first = bisect_left(self._names, start)
-        last = bisect_left(self._names, until, first)
+        enough = first + limit + limit // 8  # what costs no reading may spare the list another round
+        last = bisect_left(self._names, until, first, min(enough + 1, len(self._names)))
         if first == last and until < end:
             return None
-        enough = first + limit + limit // 8  # what costs no reading may spare the list another round
         rows = slice(first, min(last, enough))
         more = last > enough or until < end
         return Page(self.whole, self._names[rows], self._listings[rows], more, self.whole)
 
-    def around(self, name: bytes) -> tuple[int, int, bytes]:
-        """Of the range that it is in: how many names are below it, how many are not, and where it ends."""
+    def range_of(self, name: bytes) -> tuple[bytes, bytes]:
+        """The one that it is in, or ends at it; else an empty one."""
         at = bisect_right(self._starts, name) - 1
-        if at < 0 or self._untils[at] < name:
-            return 0, 0, name
-        first, here, last = (bisect_left(self._names, one) for one in (self._starts[at], name, self._untils[at]))
-        return here - first, last - here, self._untils[at]
+        return (name, name) if at < 0 or self._untils[at] < name else (self._starts[at], self._untils[at])
+
+    def count_below(self, name: bytes) -> int:
+        return bisect_left(self._names, name)
 
     def add(self, start: bytes, until: bytes, page: Page) -> None:
         rows = slice(bisect_left(self._names, start), bisect_left(self._names, until))

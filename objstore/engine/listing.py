@@ -10,10 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from itertools import compress
-from operator import itemgetter
-from typing import TypeAlias
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from itertools import compress, islice
+from typing import NamedTuple, TypeAlias
 
 from objstore.engine.ahead import read_ahead
 from objstore.engine.known import Known
@@ -38,7 +37,13 @@ Read: TypeAlias = Callable[[RegisterKey], Awaitable[Value]]
 """A linearizable read of one register, without its data."""
 
 Pair: TypeAlias = tuple[bytes, bytes]  # name, listing
-_name = itemgetter(0)
+
+
+class Rows(NamedTuple):
+    """Pairs in byte order, column by column: an object for each would cost more than to merge it."""
+
+    names: list[bytes]
+    listings: list[bytes]
 
 
 class BucketScan:
@@ -71,48 +76,49 @@ class BucketScan:
         self._given = 0  # pairs, so far
         self._tombstones = 0  # that took the room of keys in pages
         self._parts = [_PartitionScan(read, peers, self._range, partition, start) for partition in among]
-        self._ready: list[Pair] = []
+        self._ready = Rows([], [])
         self._at = 0  # of the next one in `_ready`
 
     async def next(self) -> Pair | None:
         """The next visible pair, or None at the end."""
-        if self._at == len(self._ready):
+        if self._at == len(self._ready.names):
             self._ready, self._at = await self._merge(), 0
-            if not self._ready:
+            if not self._ready.names:
                 return None
+        at = self._at
         self._at += 1
-        return self._ready[self._at - 1]
+        return self._ready.names[at], self._ready.listings[at]
 
-    async def batch(self) -> list[Pair]:
-        """As many of the next visible pairs as are known, or [] at the end."""
-        ready = self._ready[self._at :] or await self._merge()
-        self._ready, self._at = [], 0
-        return ready
+    async def batch(self) -> Rows:
+        """As many of the next visible pairs as are known; none at the end."""
+        ready = Rows(self._ready.names[self._at :], self._ready.listings[self._at :])
+        self._ready, self._at = Rows([], []), 0
+        return ready if ready.names else await self._merge()
 
     def skip_to(self, name: bytes) -> None:
         """Go on at the first name >= `name`."""
-        self._at = bisect_left(self._ready, (name,), self._at)
-        if self._at == len(self._ready):  # else all that the partitions still have lies behind it
+        self._at = bisect_left(self._ready.names, name, self._at)
+        if self._at == len(self._ready.names):  # else all that the partitions still have lies behind it
             for part in self._parts:
                 part.skip_to(name)
 
-    async def _merge(self) -> list[Pair]:
-        """The names below all that is not read yet, once there are any; [] at the end."""
-        found: list[Pair] = []
+    async def _merge(self) -> Rows:
+        """The names below all that is not read yet, once there are any; none at the end."""
+        found: dict[bytes, bytes] = {}
         while not found:
-            if any(part.is_dry for part in self._parts):
+            if any([part.is_dry for part in self._parts]):
                 with self._peers.admission.to_list() as ticket:
                     await ticket.take(again=self._has_begun)
                     self._has_begun = True
                     await self._fill()
-            bounds = [part.start for part in self._parts if not part.finished]
+            bound = min([part.start for part in self._parts if not part.finished], default=None)
             for part in self._parts:
-                found += part.take(min(bounds) if bounds else None)
-            if not bounds:
+                found.update(part.take(bound))
+            if bound is None:
                 break
-        found.sort(key=_name)
-        self._given += len(found)
-        return found
+        names = sorted(found)
+        self._given += len(names)
+        return Rows(names, list(map(found.__getitem__, names)))
 
     async def _fill(self) -> None:
         """Read the next page of each that is dry or soon will be; a short one when little more is expected, but of few
@@ -157,31 +163,34 @@ class _PartitionScan:
         self.start = start  # all below was read; of no meaning when it is finished
         self.finished = bool(what.end) and start >= what.end
         self._is_among_tombstones = False  # the last page ended with one
-        self._rows: list[Pair] = []
+        self._names: list[bytes] = []
+        self._listings: list[bytes] = []
 
     @property
     def is_dry(self) -> bool:
-        return not self._rows and not self.finished
+        return not self._names and not self.finished
 
     def is_low(self, page: int) -> bool:
-        return len(self._rows) * FEW < page and not self.finished
+        return len(self._names) * FEW < page and not self.finished
 
     def add(self, names: Sequence[bytes], listings: Sequence[bytes], until: bytes) -> None:
         """What was read up to `until`, b"" = to the end; tombstones have no listing."""
-        self._rows += compress(zip(names, listings, strict=True), listings)
+        self._names += compress(names, listings)
+        self._listings += filter(None, listings)
         self._is_among_tombstones = not all(listings[-1:])
         self.start = until
         self.finished = not until
 
-    def take(self, until: bytes | None) -> list[Pair]:
+    def take(self, until: bytes | None) -> Iterator[Pair]:
         """What is below that name, out of here; all for None."""
-        at = len(self._rows) if until is None else bisect_left(self._rows, (until,))
-        taken, self._rows = self._rows[:at], self._rows[at:]
-        return taken
+        names, listings = self._names, self._listings
+        at = len(names) if until is None else bisect_left(names, until)
+        self._names, self._listings = names[at:], listings[at:]
+        return islice(zip(names, listings, strict=True), at)
 
     def skip_to(self, name: bytes) -> None:
         self.take(name)
-        if not self._rows and not self.finished and self.start < name:
+        if not self._names and not self.finished and self.start < name:
             self.start = name
             self.finished = bool(self._range.end) and name >= self._range.end
 

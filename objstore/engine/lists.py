@@ -7,20 +7,20 @@ more are read, many at once.
 from __future__ import annotations
 
 from bisect import bisect_left
-from itertools import dropwhile
+from itertools import compress, dropwhile
 
 from objstore.engine.buckets import Buckets
 from objstore.engine.keystate import NULL, shown_checksum, shown_id, state_of
-from objstore.engine.listing import BucketScan, Pair
+from objstore.engine.listing import BucketScan, Rows
 from objstore.engine.many import READS_AT_ONCE, bodies_of
 from objstore.engine.registers import Registers
 from objstore.engine.types import ObjectPage, VersionEntry, VersionPage
 from objstore.model import limits
 from objstore.model.ids import BucketId
-from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, decode, decode_entries
+from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, are_plain, decode, is_hidden
 from objstore.register.scan import FLAT, Rollup
 
-FEW = 16  # listings decoded beyond those that are missing, as some may be hidden
+FEW = 16  # keys taken beyond those that are missing, as some may be hidden
 _END = "end"  # in a marker: no version of the key follows
 
 
@@ -132,47 +132,48 @@ def _only_version(name: bytes, entry: ListEntry) -> list[VersionEntry]:
 
 async def _page(scan: BucketScan, limit: int, rollup: Rollup) -> ObjectPage:
     """As many keys at a time as the scan has before the next common prefix."""
-    keys: list[str] = []
-    entries: list[ListEntry] = []
-    prefixes: list[str] = []
+    shown = Rows([], [])
+    prefixes: list[bytes] = []
     is_truncated = False
-    while not is_truncated and (batch := await scan.batch()):
-        at = 0
-        while at < len(batch) and not is_truncated:
-            room = limit - len(keys) - len(prefixes)
-            name, listing = batch[at]
-            if not (common := rollup.prefix_of(name)):
-                some = _keys_from(batch, at, room + FEW, rollup)  # one beyond the page tells that it is truncated
-                at += len(some)
-                shown = decode_entries([listing for _, listing in some])
-                if any([entry.hidden for entry in shown]):
-                    some = [pair for pair, entry in zip(some, shown, strict=True) if not entry.hidden]
-                    shown = [entry for entry in shown if not entry.hidden]
-                is_truncated = len(some) > room
-                del some[room:], shown[room:]
-                keys += [name.decode() for name, _ in some]
-                entries += shown
-            elif decode(listing, ListEntry).hidden:
+    while not is_truncated and (batch := await scan.batch()).names:
+        (names, listings), at = batch, 0
+        while at < len(names) and not is_truncated:
+            room = limit - len(shown.names) - len(prefixes)
+            if not (common := rollup.prefix_of(names[at])):
+                end = _end_of_keys(names, at, room + FEW, rollup)  # one beyond the page tells that it is truncated
+                some = _unhidden(Rows(names[at:end], listings[at:end]))
+                at, is_truncated = end, len(some.names) > room
+                del some.names[room:], some.listings[room:]
+                shown.names.extend(some.names)
+                shown.listings.extend(some.listings)
+            elif is_hidden(listings[at]):
                 at += 1
             elif room:
-                prefixes.append(common.decode())
-                at = bisect_left(batch, (behind := after_prefix(common),), at)
-                if at == len(batch):
+                prefixes.append(common)
+                at = bisect_left(names, behind := after_prefix(common), at)
+                if at == len(names):
                     scan.skip_to(behind)
             else:
                 is_truncated = True
-    last = max(keys[-1:] + prefixes[-1:]) if is_truncated and limit else ""  # code points are in the order of UTF-8
-    return ObjectPage(keys, entries, prefixes, bool(last), last)
+    last = max(shown.names[-1:] + prefixes[-1:]) if is_truncated and limit else b""
+    return ObjectPage(*shown, [prefix.decode() for prefix in prefixes], bool(last), last.decode())
 
 
-def _keys_from(batch: list[Pair], at: int, most: int, rollup: Rollup) -> list[Pair]:
-    """Up to the next that stands under a common prefix."""
-    delimiter, depth = rollup
+def _end_of_keys(names: list[bytes], at: int, most: int, rollup: Rollup) -> int:
+    """Of those from `at` on: where the next stands under a common prefix."""
+    (delimiter, depth), last = rollup, min(at + most, len(names))
     if delimiter:
-        for end in range(at, min(at + most, len(batch))):
-            if batch[end][0].find(delimiter, depth) >= 0:
-                return batch[at:end]
-    return batch[at : at + most]
+        for end in range(at, last):
+            if names[end].find(delimiter, depth) >= 0:
+                return end
+    return last
+
+
+def _unhidden(rows: Rows) -> Rows:
+    if are_plain(rows.listings):
+        return rows
+    is_shown = [not is_hidden(listing) for listing in rows.listings]
+    return Rows(*[list(compress(column, is_shown)) for column in rows])
 
 
 def _marker(versions: list[VersionEntry], last: VersionEntry) -> str:

@@ -10,7 +10,7 @@ import msgspec
 
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.manifest import BlobRef
-from objstore.model.records import NO_LOCK, ListEntry, Lock
+from objstore.model.records import NO_LOCK, ListEntry, Lock, decode_entries
 from objstore.model.sealed import Sealed
 
 
@@ -116,14 +116,23 @@ class VersionPage:
 
 @dataclass(frozen=True, slots=True)
 class ObjectPage:
-    """`entries[i]` is what is shown of `keys[i]`: a page has a thousand, and an object more for each would cost time.
+    """`listings[i]` is the encoded ListEntry of `names[i]`: a page has a thousand, and is decoded as it is used.
     `next_after`: the `after` of the following page (a key, or a common prefix); "" when not truncated."""
 
-    keys: list[str]
-    entries: list[ListEntry]
+    names: list[bytes]  # UTF-8
+    listings: list[bytes]
     prefixes: list[str]
     truncated: bool
     next_after: str
+
+    @property
+    def keys(self) -> list[str]:
+        """All at once, and anew each time; so are `entries`."""
+        return [name.decode() for name in self.names]
+
+    @property
+    def entries(self) -> list[ListEntry]:
+        return decode_entries(self.listings)
 
 
 class PartInfo(msgspec.Struct, frozen=True):

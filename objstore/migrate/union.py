@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
+from objstore.engine.listing import Pair, Rows
 from objstore.engine.registers import Registers
 from objstore.migrate.client import OriginClient
 from objstore.model import limits
@@ -17,7 +18,6 @@ from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, Space, decode, encode
 from objstore.register.scan import FLAT, Rollup
 
-Pair: TypeAlias = tuple[bytes, bytes]  # name, listing
 LAST = "\U0010ffff"  # above every character that a key goes on with
 
 
@@ -61,10 +61,10 @@ class UnionScan:
             return there
         return here if from_here else there
 
-    async def batch(self) -> list[Pair]:
+    async def batch(self) -> Rows:
         """As that of BucketScan, with one at a time."""
         pair = await self.next()
-        return [pair] if pair is not None else []
+        return Rows([], []) if pair is None else Rows([pair[0]], [pair[1]])
 
     def skip_to(self, name: bytes) -> None:
         if self._next_here is not None and self._next_here[0] < name:

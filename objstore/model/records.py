@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
+from itertools import repeat
 from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from objstore.model.ids import BucketId
+from objstore.model.limits import VERSIONS_MAX
 from objstore.model.manifest import BlobRef
 from objstore.model.notification import Event
 from objstore.model.sealed import Sealed
@@ -266,6 +268,8 @@ _decoders: dict[type, msgspec.msgpack.Decoder[object]] = {
     kind: msgspec.msgpack.Decoder(kind) for kind in (Register, KeyState, BucketState, UploadState, PartState, ListEntry)
 }
 _entries_decoder = msgspec.msgpack.Decoder(list[ListEntry])
+_PLAIN_END = b"\xc2\x01"  # the last two fields of a ListEntry: False, 1
+assert VERSIONS_MAX < int.from_bytes(_PLAIN_END)  # so no count of versions ends like that by itself
 
 
 def encode(record: msgspec.Struct) -> bytes:
@@ -285,3 +289,12 @@ def register_of(state: bytes) -> Register:
 def decode_entries(raws: Sequence[bytes]) -> list[ListEntry]:
     """`decode` of many ListEntry in one step; each of `raws` is exactly one."""
     return _entries_decoder.decode(b"".join((b"\xdd", len(raws).to_bytes(4, "big"), *raws)))  # a MessagePack array 32
+
+
+def are_plain(listings: Sequence[bytes]) -> bool:
+    """True: none of these ListEntry is hidden. Told without decoding them, where each key has one version."""
+    return all(map(bytes.endswith, listings, repeat(_PLAIN_END)))
+
+
+def is_hidden(listing: bytes) -> bool:
+    return not listing.endswith(_PLAIN_END) and decode(listing, ListEntry).hidden

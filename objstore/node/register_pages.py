@@ -17,7 +17,7 @@ from xxhash import xxh3_64_intdigest
 
 from objstore.model import limits
 from objstore.model.errors import InvalidRequest
-from objstore.model.records import ListEntry, decode
+from objstore.model.records import is_hidden
 from objstore.node import register_rows as rows
 from objstore.node.index import successor
 from objstore.node.register_changes import Totals
@@ -227,7 +227,7 @@ def size_of(page: Page) -> int:
 
 
 def is_witness(listing: bytes) -> bool:
-    return bool(listing) and not decode(listing, ListEntry).hidden
+    return bool(listing) and not is_hidden(listing)
 
 
 def _rolled_up(kv: Scans, start: bytes, end: bytes | None, *, limit: int, rollup: Rollup) -> rows.Written:

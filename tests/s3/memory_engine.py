@@ -17,6 +17,7 @@ from objstore.adapters.clock import SystemClock
 from objstore.engine.admission import Admission
 from objstore.engine.engine import Operations
 from objstore.engine.exact import ExactReader
+from objstore.engine.listing import Rows
 from objstore.engine.quotas import UsageSource
 from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
@@ -134,8 +135,9 @@ class _Scan:
     async def next(self) -> tuple[bytes, bytes] | None:
         return next(self.rest(), None)
 
-    async def batch(self) -> list[tuple[bytes, bytes]]:
-        return list(self.rest())
+    async def batch(self) -> Rows:
+        pairs = list(self.rest())
+        return Rows([name for name, _ in pairs], [listing for _, listing in pairs])
 
     def rest(self) -> Iterator[tuple[bytes, bytes]]:
         while self._at < len(self._pairs):

@@ -10,6 +10,7 @@ from random import Random
 
 from objstore.engine.admission import Admission
 from objstore.engine.exact import ExactReader
+from objstore.engine.listing import Rows
 from objstore.engine.scattering import BlobLabel
 from objstore.model.errors import QuorumLost
 from objstore.model.ids import BlobId, BucketId
@@ -137,9 +138,9 @@ class _SlowScan:
             if value is not None and value.listing:
                 return name, value.listing
 
-    async def batch(self) -> list[tuple[bytes, bytes]]:
+    async def batch(self) -> Rows:
         pair = await self.next()
-        return [] if pair is None else [pair]
+        return Rows([], []) if pair is None else Rows([pair[0]], [pair[1]])
 
     def skip_to(self, name: bytes) -> None:
         self._at = max(self._at, name)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 import botocore.session
 import pytest
@@ -28,7 +28,7 @@ from objstore.engine.types import (
     UploadEntry,
     UploadPage,
 )
-from objstore.model.records import ListEntry
+from objstore.model.records import ListEntry, encode
 
 MODEL = botocore.session.get_session().get_service_model("s3")
 OWNER = Owner("0" * 64, "objstore & co")
@@ -50,7 +50,13 @@ def objects(raw: str, page: ObjectPage) -> dict[str, Any]:
 
 
 def page_of(*keys: str, prefixes: Sequence[str] = (), next_after: str = "") -> ObjectPage:
-    return ObjectPage([*keys], [ListEntry(7, "e" * 32, AT_MS)] * len(keys), [*prefixes], bool(next_after), next_after)
+    return ObjectPage(
+        [key.encode() for key in keys],
+        [encode(ListEntry(7, "e" * 32, AT_MS))] * len(keys),
+        [*prefixes],
+        bool(next_after),
+        next_after,
+    )
 
 
 def test_version_1_in_full() -> None:
@@ -82,7 +88,7 @@ def test_version_1_names_the_next_marker_only_with_a_delimiter() -> None:
 
 
 def test_version_2_in_full() -> None:
-    page = ObjectPage(["a"], [ListEntry(0, "e", AT_MS, "CRC32")], ["p/"], True, "p/")
+    page = ObjectPage([b"a"], [encode(ListEntry(0, "e", AT_MS, "CRC32"))], ["p/"], True, "p/")
     token = listing.encode_token("0")
     found = objects(f"list-type=2&start-after=0&continuation-token={token}&delimiter=%2F", page)
     assert found == {
@@ -108,6 +114,20 @@ def test_version_2_in_full() -> None:
         "CommonPrefixes": [{"Prefix": "p/"}],
     }
     assert objects("list-type=2&fetch-owner=true", page)["Contents"][0]["Owner"]["ID"] == OWNER.id
+
+
+@pytest.mark.parametrize("count", [answers.RUN, 2 * answers.RUN + 1])
+@pytest.mark.parametrize(("last", "shown"), [("<&ü", "<&ü"), ("\x00", "%00")])
+def test_each_key_has_its_own_entry_over_all_runs(count: int, last: str, shown: str) -> None:
+    """What the last key needs is done to the first, too."""
+    keys = [f"{number} " for number in range(count - 1)]
+    entries = [ListEntry(size, f"{size:x}", AT_MS + 1000 * size, "CRC32" * (size % 2)) for size in range(count)]
+    page = ObjectPage([key.encode() for key in (*keys, last)], [*map(encode, entries)], [], False, "")
+    found = objects("list-type=2", page)["Contents"]
+    assert [one["Key"] for one in found] == [key if last == shown else quote(key) for key in keys] + [shown]
+    for size, one in enumerate(found):
+        assert (one["Size"], one["ETag"], "ChecksumAlgorithm" in one) == (size, f'"{size:x}"', size % 2 == 1)
+        assert (one["LastModified"] - AT).total_seconds() == size
 
 
 def test_a_list_of_no_keys_is_empty_and_not_truncated() -> None:
