@@ -140,7 +140,7 @@ def _contents(page: ObjectPage, url: bool, owner: str) -> Iterator[str]:
     """Column by column: no string is made for an entry, and nothing that many have in common is made for each.
 
     In runs, so that the objects of each take the places of those before. In a process that has run for a while free
-    places lie all over its heap, and to reach ten thousand of them takes longer than all else that is done here."""
+    places lie all over its heap, and to reach ten thousand of them can take as long as all else that is done here."""
     begin, end = "<Contents><Key>", f"</Size>{owner}{_STORAGE_CLASS}</Contents>"
     for at in range(0, len(page.names), RUN):
         entries = decode_entries(page.listings[at : at + RUN])
