@@ -69,6 +69,7 @@ class LmdbKV:
 
     def __init__(self, path: str | os.PathLike[str], tables: Sequence[str], map_size: int | None = None) -> None:
         self.path = os.path.abspath(path)
+        self.file = os.path.join(self.path, "data.mdb")
         self._usage = -1, 0  # as of which commit, and bytes
         try:
             make_folder(self.path)
@@ -78,7 +79,7 @@ class LmdbKV:
                 max_dbs=len(tables),
                 max_readers=_READERS_MAX,
                 max_spare_txns=1,
-                readahead=False,
+                readahead=False,  # until `read_around` finds that it pays
                 writemap=False,
                 sync=True,
                 metasync=True,
@@ -187,7 +188,7 @@ class LmdbKV:
         """Bring the file into the page cache, from end to end: in the order of their keys its pages lie anywhere, and
         would be waited for one by one. What the medium does not give is left to whoever needs it."""
         chunk = bytearray(MIB)
-        with contextlib.suppress(OSError), open(os.path.join(self.path, "data.mdb"), "rb", buffering=0) as file:
+        with contextlib.suppress(OSError), open(self.file, "rb", buffering=0) as file:
             while file.readinto(chunk):
                 pass
 

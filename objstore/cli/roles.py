@@ -118,10 +118,10 @@ async def node(context: Context) -> AsyncIterator[str]:
 
 
 async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: LocalDisk) -> str:
-    from objstore.adapters import crashes
+    from objstore.adapters import crashes, read_around
     from objstore.adapters.boards import offered
-    from objstore.adapters.process import starved_s
-    from objstore.cli.store import open_store
+    from objstore.adapters.process import memory_bytes, starved_s
+    from objstore.cli.store import CACHED_SHARE, open_store
     from objstore.node.pace import QUICK_S
     from objstore.node.quarantine import DAY_S, Bounds
     from objstore.node.service import COUNTED, INDEX, TABLES, open_node
@@ -134,6 +134,7 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
     opening = partial(open_store, disk, INDEX, TABLES, COUNTED, may_have_crashed=suspect)
     kv = await asyncio.get_running_loop().run_in_executor(None, opening)
     stack.callback(kv.close)
+    stack.callback(asyncio.create_task(read_around.steer(kv.file, memory_bytes() * CACHED_SHARE)).cancel)
     if is_alone:
         stack.enter_context(crashes.noted_in(disk.root))
     capacity = section.capacity or disk.space()[1]

@@ -73,7 +73,8 @@ def _damage_in(path: str, tables: Sequence[str], counted: Sequence[str], whole_b
 
 def check(path: str, tables: Sequence[str], counted: Sequence[str], whole_bytes: int) -> None:
     """Raises DamagedKV. A store of up to `whole_bytes` is read whole."""
-    kv, size = LmdbKV(path, tables), os.path.getsize(os.path.join(path, "data.mdb"))
+    kv = LmdbKV(path, tables)
+    size = os.path.getsize(kv.file)
     if size <= memory_bytes() * CACHED_SHARE:
         kv.prefetch()
     if size <= whole_bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import shake_128
@@ -21,6 +22,7 @@ from objstore.testing.cluster import LocalCluster
 from objstore.testing.traffic import Traffic
 from tests.process.faults import Faults
 from tests.process.outages import Outages
+from tests.unit.adapters.test_read_around import is_read_around
 
 SIZES = (0, 1, 1000, 32 * 1024, 40_000, 300_000, 2_000_000)
 
@@ -156,6 +158,11 @@ def test_start_ends_a_pause_too(shared: LocalCluster) -> None:
     shared.start("n6")
     assert shared.member("n6").condition == "ready"
     shared.wait_healthy(60)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="mappings are found on Linux alone")
+def test_the_index_of_a_node_is_read_around(shared: LocalCluster) -> None:
+    assert is_read_around(shared.folder / "data/n1/index/data.mdb", shared.member("n1").pid)
 
 
 def test_a_flipped_bit_is_never_served(shared: LocalCluster) -> None:
