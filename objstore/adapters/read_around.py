@@ -60,17 +60,19 @@ async def steer(path: str, room_bytes: float) -> None:
     while True:
         now = _waited()
         waited, before = Waited(now.faults - before.faults, now.bytes - before.bytes), now
-        if waited.faults or allowance.spent or not is_on:
-            with contextlib.suppress(OSError):  # it is left as it is: without /proc, or short of open files
-                if allowance.allows(os.path.getsize(path), waited, LOOK_S) != is_on:
-                    advise(path, around=not is_on)
-                    is_on = not is_on
-                    if not is_on:
-                        logger.info("The index may not be staying in memory; for now it is read page by page.")
+        with contextlib.suppress(OSError):  # it is left as it is: without /proc, or short of open files
+            if allowance.allows(os.path.getsize(path), waited, LOOK_S) != is_on:
+                _advise(path, around=not is_on)
+                is_on = not is_on
+                if not is_on:
+                    logger.info(
+                        "The index is read page by page for now, as it seems not to stay in memory. If lists are slow, "
+                        "give this node more memory."
+                    )
         await pulse.pause(LOOK_S)
 
 
-def advise(path: str, *, around: bool) -> None:
+def _advise(path: str, *, around: bool) -> None:
     """Wherever this process has mapped that file; LMDB does not tell the address. Raises OSError."""
     madvise, ending = ctypes.CDLL(None).madvise, b" " + os.fsencode(os.path.realpath(path)) + b"\n"
     with open("/proc/self/maps", "rb") as lines:
