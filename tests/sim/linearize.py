@@ -3,13 +3,16 @@
 The object is whatever the operations say (`apply`); `Op` is a register of values (None = absent) with conditional
 writes. An operation whose outcome is unknown may take effect at any time after its start, or never.
 
-Two things keep the search small: what never changes anything (`reads`) is taken at once where it answers truly (if any
-order explains the history, one with it here does too), and an operation of unknown outcome is tried only where it
-changes something. A write that happens to change nothing here may still be the one that changes something later.
+Two things keep the search small. What never changes anything (`reads`) is taken at once where it answers truly: if any
+order explains the history, one with it here does too. (A write that happens to change nothing here may still be the one
+that changes something later.) And orders that spend fewer operations of unknown outcome are tried first: who comes to
+the same point having spent these and more can do nothing new, as none of them has to take effect. An outage leaves
+dozens on one key, too many to try their subsets.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
@@ -63,38 +66,43 @@ class Op:
 
 def check(ops: Sequence[Operation], initial: object = None) -> bool:
     """True if some order of the operations explains every answer and respects real time."""
-    ops = sorted(ops, key=lambda op: (op.start, op.end))
-    must = sum(1 << i for i, op in enumerate(ops) if op.end != inf)
-    seen: set[tuple[int, object]] = set()
-    stack: list[tuple[int, object]] = [((1 << len(ops)) - 1, initial)]
-    while stack:
-        left, state = stack.pop()
-        if not left & must:
+    answered = sorted((op for op in ops if op.end != inf), key=lambda op: (op.start, op.end))
+    unknown = [op for op in ops if op.end == inf]
+    seen: defaultdict[tuple[int, object], list[int]] = defaultdict(list)
+    # A configuration: bits for the answered operations that are left, the state, bits for the unknown that are spent.
+    line: deque[tuple[int, object, int]] = deque([((1 << len(answered)) - 1, initial, 0)])
+    while line:
+        left, state, spent = line.popleft()
+        if not left:
             return True
-        if (left, state) in seen:
+        if any(not earlier & ~spent for earlier in seen[left, state]):
             continue
-        seen.add((left, state))
-        stack.extend(_next(ops, left, state))
+        seen[left, state].append(spent)
+        steps, horizon = _next(answered, left, state)
+        line.extendleft((rest, after, spent) for rest, after in reversed(steps))
+        for index, op in enumerate(unknown):
+            if op.start <= horizon and not spent >> index & 1:
+                possible, after = op.apply(state)
+                if possible:
+                    line.append((left, after, spent | 1 << index))
     return False
 
 
-def _next(ops: Sequence[Operation], left: int, state: object) -> list[tuple[int, object]]:
-    """The configurations that one more operation leads to, the most promising last."""
+def _next(answered: Sequence[Operation], left: int, state: object) -> tuple[list[tuple[int, object]], float]:
+    """Where one more of these leads, the most promising first; and by when any other must have begun to be tried."""
     found: list[tuple[int, object]] = []
     horizon = inf
     pending = left
     while pending:
         lowest = pending & -pending
         pending ^= lowest
-        op = ops[lowest.bit_length() - 1]
+        op = answered[lowest.bit_length() - 1]
         if op.start > horizon:
             break
         horizon = min(horizon, op.end)
         possible, after = op.apply(state)
-        if not possible:
-            continue
-        if op.reads and op.end != inf:
-            return [(left ^ lowest, state)]
-        if after != state or op.end != inf:
+        if possible and op.reads:
+            return [(left ^ lowest, state)], -inf
+        if possible:
             found.append((left ^ lowest, after))
-    return found[::-1]
+    return found, horizon

@@ -1,6 +1,11 @@
 """The checker itself: it accepts what can be explained and refuses what cannot."""
 
+import random
+from collections import Counter
+from itertools import count
 from math import inf
+
+import pytest
 
 from tests.sim.linearize import Op, check
 
@@ -71,3 +76,53 @@ def test_swap_demands_the_value_that_is_there() -> None:
 def test_a_write_that_changes_nothing_now_may_be_needed_later() -> None:
     history = [write(0, 1, "a"), write(2, 9, "a"), write(2, 9, "b"), read(3, 4, "b"), read(5, 6, "a")]
     assert check(history)
+
+
+def test_an_unknown_write_that_was_not_needed_is_still_there_for_later() -> None:
+    either = [write(0, inf, "a"), write(0, inf, "b"), write(1, 2, "c", "present")]
+    assert check([*either, read(3, 4, "a")])
+    assert check([*either, read(3, 4, "b")])
+    assert not check([*either, read(3, 4, "a"), read(5, 6, "b")])
+
+
+@pytest.mark.parametrize(("seen", "is_right"), [("a", True), ("b", True), ("lost 1", True), ("old", False)])
+def test_the_writes_of_an_outage_are_not_tried_in_all_subsets(
+    seen: str, is_right: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Which of two writes was the last shows only after 50 that nobody answered."""
+    apply, steps = Op.apply, count()
+
+    def counted(op: Op, state: object) -> tuple[bool, object]:
+        assert next(steps) < 100_000
+        return apply(op, state)
+
+    monkeypatch.setattr(Op, "apply", counted)
+    conditions = ("", "", "absent", "present")
+    outage = [write(4 + i, inf, f"lost {i}" if i % 7 else None, conditions[i % 4]) for i in range(50)]
+    assert check([write(0, 1, "old"), write(2, 3, "a"), write(2, 3, "b"), *outage, read(60, 61, seen)]) == is_right
+
+
+def by_definition(ops: list[Op], state: object = None) -> bool:
+    horizon = min((op.end for op in ops), default=inf)
+    for index, op in enumerate(ops):
+        possible, after = op.apply(state)
+        if possible and op.start <= horizon and by_definition(ops[:index] + ops[index + 1 :], after):
+            return True
+    return horizon == inf
+
+
+def drawn(chance: random.Random) -> Op:
+    start, value = chance.randrange(10), chance.choice((None, "a", "b"))
+    end, condition = start + chance.randrange(4), chance.choice(("", "", "absent", "present", "a"))
+    answered = write(start, end, value, condition, ok=not condition or chance.random() < 0.5)
+    return chance.choice((read(start, end, value), answered, write(start, inf, value, condition)))
+
+
+def test_the_verdict_is_that_of_trying_every_order() -> None:
+    chance, verdicts = random.Random(0), Counter[bool]()
+    for _ in range(5000):
+        history = [drawn(chance) for _ in range(chance.randint(3, 9))]
+        verdict = by_definition(history)
+        assert check(history) == verdict, history
+        verdicts[verdict] += 1
+    assert min(verdicts[True], verdicts[False]) > 1000
