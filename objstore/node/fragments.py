@@ -216,6 +216,12 @@ class FragmentStore:
         except OSError as error:
             raise self._commits.failed(error) from error
 
+    def sync_early(self, extent: Extent) -> None:
+        """Begin to make durable what is written of it, unless a commit is at work. By the commit queue, as the kernel
+        tells of a lost write once: any other sync could take that news from the one that an answer rests on."""
+        if not self._commits.is_busy:
+            self._commits.submit(volumes=[extent.volume], light=True)
+
     # --- looking -------------------------------------------------------------------------------------------
 
     async def locate(self, request: FragLocate, payload: Buffer) -> _Answer:

@@ -3,6 +3,10 @@
 Pieces of one stream come in order: first the whole header alone, then whole sealed cells. The first thing wrong ends
 the stream and gives its space back. Streams nobody writes to any more (a lost connection, a gateway that died) end
 by `drop_idle`.
+
+A disk with a large cache, as virtual ones have, may do its work only when it is synced; the sender then stands still.
+So long pieces are synced while the next one is made, unless the disk is busy for half of the time with writes alone.
+Nothing rests on that: the commit syncs in any case.
 """
 
 from __future__ import annotations
@@ -12,6 +16,7 @@ from dataclasses import dataclass, field
 
 from objstore.codec.envelope import HEADER_BYTES_MAX, BodyVerifier, decode_header
 from objstore.model.errors import Corrupt, IncompleteBody, InvalidRequest, NotFound, Overloaded
+from objstore.model.limits import MIB
 from objstore.node.fragments import FragmentStore
 from objstore.node.index import Held
 from objstore.node.volumes import Extent
@@ -20,6 +25,7 @@ from objstore.wire.messages import FragAbort, FragCommit, FragOpen, FragOpened, 
 
 STREAMS_MAX = 4096
 IDLE_S = 120.0
+SYNC_BYTES_MIN = 2 * MIB  # shorter pieces are of a slow sender, or of one that has other uploads to work on
 
 _Answer = tuple[Reply, Buffer]
 
@@ -44,6 +50,7 @@ class Streams:
         self._clock = clock
         self._next_id = first_id  # random, so that a stream of an earlier run is never taken for one of ours
         self._streams: dict[int, _Stream] = {}
+        self._written_at = clock.monotonic()  # when the last piece of any of them was in its volume
 
     def __len__(self) -> int:
         return len(self._streams)
@@ -90,8 +97,12 @@ class Streams:
             stream.tail += cells
             return
         now, later = memoryview(cells)[: len(cells) - waits], bytes(cells[len(cells) - waits :])
+        began = self._clock.monotonic()
         await self._store.write(stream.extent, [stream.tail, now], start, lambda: verifier.update(cells))
         stream.tail = later
+        rested_s, self._written_at = began - self._written_at, self._clock.monotonic()
+        if len(cells) >= SYNC_BYTES_MIN and end < stream.extent.length and rested_s >= self._written_at - began:
+            self._store.sync_early(stream.extent)
 
     async def commit(self, request: FragCommit, payload: Buffer) -> _Answer:
         stream = self._find(request.stream)

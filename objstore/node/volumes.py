@@ -237,8 +237,10 @@ class Volumes:
 
     def syncer(self, number: int) -> Callable[[], None]:
         """The job that makes every write to this volume durable, its name included. OSError: see poisoning."""
+        volume = self._volumes.get(number)
+        if volume is None or not volume.reserved:  # what was to be synced is released, and its file may be gone
+            return lambda: None
         file = self.file(number)
-        volume = self._volumes[number]
         waiting, volume.waiting = volume.waiting, []
 
         def job() -> None:

@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+from collections.abc import Sequence
 
 import pytest
 
 from objstore.model import limits
-from objstore.model.errors import Corrupt, IncompleteBody, InsufficientStorage, InvalidRequest, NotFound, Overloaded
+from objstore.model.errors import (
+    Corrupt,
+    IncompleteBody,
+    InsufficientStorage,
+    InvalidRequest,
+    NotFound,
+    Overloaded,
+    Unavailable,
+)
 from objstore.model.manifest import FragmentId
 from objstore.node import streams as streams_module
 from objstore.node.service import NodeService
-from objstore.node.streams import IDLE_S
+from objstore.node.streams import IDLE_S, SYNC_BYTES_MIN
 from objstore.node.volumes import BLOCK, padded
+from objstore.ports import Buffer
 from objstore.wire.messages import (
     FragAbort,
     FragCommit,
@@ -27,7 +38,8 @@ from objstore.wire.messages import (
     NodeStatsReply,
     Ok,
 )
-from tests.unit.node.rig import Rig, ask, blob_in, envelope, fetch, whole, with_node
+from tests.sim.disk import SimFile
+from tests.unit.node.rig import Rig, ask, blob_in, envelope, fetch, level, whole, with_node
 
 P = 3
 ONE = FragmentId(blob_in(P), 0, 1)
@@ -253,5 +265,70 @@ def test_a_stream_of_what_is_held_already_is_fine_and_stores_nothing() -> None:
         stats = await ask(node, NodeStats())
         assert isinstance(stats, NodeStatsReply)
         assert (stats.fragments, stats.used_bytes) == (1, padded(len(raw)))
+
+    with_node(check)
+
+
+def long_pieces(first_bytes: int = SYNC_BYTES_MIN) -> list[bytes]:
+    """The header, so many bytes of cells, and the rest; two such envelopes do not fit one volume."""
+    header, cells = envelope(ONE, 5 * limits.MIB, cell_size=BLOCK)
+    return [header, b"".join(cells[: first_bytes // BLOCK]), b"".join(cells[first_bytes // BLOCK :])]
+
+
+@pytest.mark.parametrize(
+    ("length", "write_s", "is_synced"),
+    [(SYNC_BYTES_MIN, 0.01, True), (SYNC_BYTES_MIN, 0.03, False), (SYNC_BYTES_MIN // 2, 0.01, False)],
+)
+def test_a_long_piece_is_synced_before_the_commit_if_the_disk_has_time(
+    length: int, write_s: float, is_synced: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        pieces, write, synced = long_pieces(length), SimFile.write_direct, list[SimFile]()
+
+        def slowly(file: SimFile, pieces: Sequence[Buffer], offset: int) -> None:
+            rig.clock.now += write_s
+            write(file, pieces, offset)
+
+        monkeypatch.setattr(SimFile, "write_direct", slowly)
+        monkeypatch.setattr(SimFile, "sync", lambda file: synced.append(file))
+        for _ in range(3):
+            stream = await open_stream(node, sum(map(len, pieces)))
+            rig.clock.now += 0.02
+            await send(node, stream, pieces[:2])
+            await level(node)
+        assert len(synced) == 3 * is_synced
+
+    with_node(check)
+
+
+@pytest.mark.parametrize(("code", "refusal"), [(errno.ENOSPC, InsufficientStorage), (errno.EIO, Unavailable)])
+def test_what_an_early_sync_has_lost_is_never_acknowledged(code: int, refusal: type[Exception]) -> None:
+    """The kernel says so once: the next sync succeeds."""
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        header, first, rest = long_pieces()
+        stream = await open_stream(node, len(header + first + rest))
+        rig.sim_disk.fail_sync = OSError(code, "lost")
+        await send(node, stream, [header, first])
+        await asyncio.wait([node._commits.flush()])
+        rig.sim_disk.fail_sync = None
+        with pytest.raises(refusal):
+            await ask(node, FragWrite(stream, len(header + first)), rest)
+            await ask(node, FragCommit(stream))
+        assert rig.held(ONE.pack()) is None
+        assert bool(rig.fatal) == (code == errno.EIO)
+
+    with_node(check)
+
+
+def test_a_stream_may_end_and_take_its_volume_along_before_its_early_sync() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        pieces = long_pieces()
+        ended, other = [await open_stream(node, sum(map(len, pieces))) for _ in range(2)]
+        await send(node, ended, pieces[:2])
+        await ask(node, FragAbort(ended))
+        await send(node, other, pieces)
+        assert await ask(node, FragCommit(other)) == Ok()
+        assert len(rig.disk.list_dir("volumes")) == 1 and not rig.fatal
 
     with_node(check)
