@@ -71,12 +71,13 @@ class Job(msgspec.Struct, frozen=True):
     written: list[int]
     objects: int = 0  # this process writes no more; 0: no bound
     begin_s: float = 0.0  # by time.monotonic
+    resumes: bool = False  # the job before was its warm-up
 
 
 class Tick(msgspec.Struct, frozen=True, tag=True):
     """Of one process, twice a second: what was done since the last."""
 
-    at_s: float  # since the measured time began; before it: below 0
+    at_s: float  # since its job began
     ops: int
     bytes: int
     errors: int

@@ -87,7 +87,7 @@ class Workers:
         assert process.stdin is not None and process.stdout is not None
         process.stdin.write(msgspec.json.encode(job) + b"\n")
         await process.stdin.drain()
-        deadline = job.phase.warmup_s + job.phase.seconds + ENDING_S
+        deadline = job.phase.seconds + ENDING_S
         try:
             async with asyncio.timeout(deadline):
                 while raw := await process.stdout.readline():

@@ -103,18 +103,20 @@ class Session:
     async def measure(self, phase: Phase, progress: Progress, happenings: Sequence[Happening] = ()) -> Measured:
         if phase.operation not in WRITES:
             await self.fill(phase, progress)
-        if self.is_over:
-            raise Ended("it was ended before the phase began")
         if phase.operation == "delete":  # each object once
             phase = msgspec.structs.replace(phase, warmup_s=0.0)
+        if phase.warmup_s and not self.is_over:
+            await self._warm_up(phase, progress)
+        if self.is_over:
+            raise Ended("it was ended before the phase began")
         series = Series(phase, progress)
         marks: list[Mark] = []
-        waiting = asyncio.create_task(_happen(happenings, phase, marks))
+        waiting = asyncio.create_task(_happen(happenings, marks))
         meter = Meter(self.pids) if self.pids is not None else None
-        looking = asyncio.create_task(_look(meter, BEGIN_AFTER_S + phase.warmup_s))
+        looking = asyncio.create_task(_look(meter))
         steal = Steal()
         try:
-            done = await self._run(phase, series.add)
+            done = await self._run(phase, series.add, resumes=phase.warmup_s > 0)
             stolen = steal.share()
             if meter is not None:
                 meter.look()
@@ -127,6 +129,11 @@ class Session:
             await self._remove_objects()  # what is left has gaps that readers would not know
         found = summary(phase, done, series.seconds, marks, meter)
         return msgspec.structs.replace(found, early=self.is_over, stolen=stolen)
+
+    async def _warm_up(self, phase: Phase, progress: Progress) -> None:
+        """Until its last operation has ended. One that went on would be counted without all of its time and CPU."""
+        shorter = msgspec.structs.replace(phase, seconds=phase.warmup_s)
+        await self._run(shorter, lambda _, tick: progress(phase, min(0.0, tick.at_s - phase.warmup_s), tick))
 
     async def fill(self, phase: Phase, progress: Progress) -> None:
         """Writes what a phase needs and nobody has written. What fails is tried again; Unavailable once errors have
@@ -156,14 +163,14 @@ class Session:
         if is_given_up:
             raise Unavailable(f"{self.endpoint.name} does not take the objects to read: {_errors(done)}")
 
-    async def _run(self, phase: Phase, told: Callable[[int, Tick], None]) -> list[Done]:
+    async def _run(self, phase: Phase, told: Callable[[int, Tick], None], *, resumes: bool = False) -> list[Done]:
         count = min(self._processes, phase.connections, phase.objects or phase.connections)  # a share of 0 is no bound
         written = self._written.get(phase.size, [])
         jobs = [
             Job(
                 endpoint=self.endpoint, bucket=self.bucket, prefix=f"{phase.size}/", phase=phase, seed=self._seed,
                 process=number, connections=_share(phase.connections, count, number), written=written,
-                objects=_share(phase.objects, count, number) if phase.objects else 0,
+                objects=_share(phase.objects, count, number) if phase.objects else 0, resumes=resumes,
             )
             for number in range(count)
         ]  # fmt: skip
@@ -255,16 +262,16 @@ class Series:
         return [Second(float(at), *counts) for at, counts in sorted(self._found.items()) if at < last]
 
 
-async def _look(meter: Meter | None, after_s: float) -> None:
+async def _look(meter: Meter | None) -> None:
     """From when the measured time begins."""
-    await asyncio.sleep(after_s)
+    await asyncio.sleep(BEGIN_AFTER_S)
     if meter is not None:
         await meter.watch()
 
 
-async def _happen(happenings: Sequence[Happening], phase: Phase, marks: list[Mark]) -> None:
+async def _happen(happenings: Sequence[Happening], marks: list[Mark]) -> None:
     loop = asyncio.get_running_loop()
-    begin = loop.time() + BEGIN_AFTER_S + phase.warmup_s
+    begin = loop.time() + BEGIN_AFTER_S
     for one in sorted(happenings, key=lambda one: one.at_s):
         await asyncio.sleep(max(0.0, begin + one.at_s - loop.time()))
         at = loop.time() - begin

@@ -38,7 +38,7 @@ class Request(Question, kw_only=True):
 
 
 class Steps:
-    """Of one job. `now`: "20260131T235959Z"."""
+    """Of one job and its warm-up. `now`: "20260131T235959Z"."""
 
     def __init__(self, job: Job, now: str) -> None:
         self.job, self.phase = job, job.phase
@@ -47,7 +47,7 @@ class Steps:
         self._signer = endpoint.signer(now)
         lines = (" HTTP/1.1", f"Host: {endpoint.authority}", "User-Agent: objstore-bench", *job.phase.headers, "")
         self._tail = "\r\n".join(lines).encode()
-        self._random = random.Random(f"{job.seed} {job.process} {job.phase.operation}")
+        self._random = random.Random(f"{job.seed} {job.process} {job.begin_s}")  # no round repeats another
         self._written = job.written[job.process] if job.process < len(job.written) else 0
         self._next = self._written
         self._again: list[int] = []  # numbers whose object could not be written

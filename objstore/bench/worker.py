@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import heapq
 import itertools
-import math
 import os
 import random
 import resource
@@ -52,18 +51,19 @@ class _Line:
 
 
 class Load:
-    """One job."""
+    """One job, from the begin of its first operation to the end of its last. `warm_up`: whose steps it goes on with."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: Job, warm_up: Load | None = None) -> None:
         self.job, self.phase = job, job.phase
-        self._steps = Steps(job, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
+        self._steps: Steps = warm_up._steps if warm_up else Steps(job, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
+        self._steps.forget_counts()
         self._poller = Poller()
         self._buffer = bytearray(BUFFER_BYTES)
         self._lines: dict[int, _Line] = {}  # by descriptor
         self._idle: list[_Line] = []  # until an operation is due
         self._pausing: list[tuple[float, int, _Line]] = []  # (until, number, line), a heap
         self._numbers = itertools.count()
-        self._end = job.begin_s + self.phase.warmup_s + self.phase.seconds
+        self._end = job.begin_s + self.phase.seconds
         self._busy = 0  # lines that are not over
         rate = self.phase.rate * job.connections / max(1, self.phase.connections)
         self._gap_s = 1 / rate if rate else 0.0  # between operations that are due, on average
@@ -88,24 +88,19 @@ class Load:
         for line in lines:
             self._connect(line)
         time.sleep(max(0.0, self.job.begin_s - time.monotonic()))
-        measured_from = self.job.begin_s + self.phase.warmup_s
+        began, cpu = time.monotonic(), _cpu_s()
         self._busy = len(lines)
         for line in lines:
             self._proceed(line)
-        tick = 1 - math.ceil(self.phase.warmup_s / TICK_S)  # counted from `measured_from`, so that two make a second
-        tick_at = measured_from + tick * TICK_S
-        began, cpu = 0.0, 0.0
-        while self._busy or not began:
+        tick, tick_at = 1, self.job.begin_s + TICK_S
+        while self._busy:
             now = time.monotonic()
-            if not began and (now >= measured_from or not self._busy):
-                began, cpu = now, _cpu_s()
-                self._forget_warmup()
             if now >= tick_at:
                 self._tick(tick * TICK_S)
                 self._give_up(now)
                 tick += 1
                 tick_at += TICK_S
-            until = tick_at if began else min(tick_at, measured_from)
+            until = tick_at
             if self._pausing or self._idle:
                 self._wake(now)
                 until, now = min(until, self._next_wake()), time.monotonic()
@@ -128,7 +123,7 @@ class Load:
         )  # fmt: skip
 
     def _fold(self) -> None:
-        """Before any count is read or forgotten. An answer only notes its figures: counting many at once costs less."""
+        """Before any count is read. An answer only notes its figures: counting many at once costs less."""
         found = Histogram()
         found.record(self._latencies_us)
         self.latency.merge(found)
@@ -137,13 +132,6 @@ class Load:
         self.bytes += self._moved
         self._tick_bytes += self._moved
         self._latencies_us, self._first_bytes_us, self._moved = [], [], 0
-
-    def _forget_warmup(self) -> None:
-        self._fold()
-        self.bytes = self.retried = 0
-        self.errors = {}
-        self.latency, self.first_byte = Histogram(), Histogram()
-        self._steps.forget_counts()
 
     def _tick(self, at_s: float) -> None:
         self._fold()
@@ -344,8 +332,9 @@ def say(line: Tick | Done) -> None:
 
 def main() -> None:
     """One job per line of standard input, until it ends."""
-    for raw in sys.stdin.buffer:
-        load = Load(decode_job(raw))
+    load = None
+    for job in map(decode_job, sys.stdin.buffer):
+        load = Load(job, load if job.resumes else None)
         signal.signal(signal.SIGTERM, _ending(load))
         say(load.run())
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # it was for the phase that has just ended

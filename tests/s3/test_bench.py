@@ -122,6 +122,25 @@ def test_objects_to_read_are_written_in_spite_of_some_errors_and_given_up_where_
     asyncio.run(run())
 
 
+def test_no_operation_is_counted_without_all_of_its_time(
+    engine: MemoryEngine, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Those of one connection follow each other, so they fit into the phase; also if one outlasts the warm-up."""
+    put = engine.put_object
+
+    async def slow(*given: Any, **more: Any) -> Any:
+        await asyncio.sleep(0.3)
+        return await put(*given, **more)
+
+    async def run() -> Measured:
+        async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
+            return await session.measure(Phase("put", 10, 1, 0.4, 0.2), lambda *_: None)
+
+    monkeypatch.setattr(engine, "put_object", slow)
+    found = asyncio.run(run())
+    assert 0 < found.ops * found.latency.mean / 1000 <= found.seconds
+
+
 def test_wrong_bytes_are_seen(engine: MemoryEngine, url: str) -> None:
     async def run() -> Measured:
         phase = msgspec.structs.replace(PHASE, size=200_000)

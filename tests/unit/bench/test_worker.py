@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 
-import msgspec
 import pytest
 
 from objstore.bench import worker
 from objstore.bench.content import Content
 from objstore.bench.model import Done, Endpoint, Job, Phase, Tick
-from objstore.bench.steps import key_of
+from objstore.bench.steps import Steps, key_of
 from tests.unit.bench.test_connection import serving, waiting
 
 SEED, SIZE = 7, 100
@@ -50,22 +49,20 @@ def load(phase: Phase, answers: list[tuple[float, bytes]]) -> Done:
 
 
 @pytest.mark.parametrize("folded", [3, 1000])
-def test_all_answers_after_the_warmup_are_counted_and_no_other(
-    folded: int, ticks: list[Tick], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_all_answers_are_counted_once(folded: int, ticks: list[Tick], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker, "FOLDED", folded)
-    monkeypatch.setattr(worker, "TICK_S", 0.7)  # the first is that at the end of the warm-up
-    done = load(msgspec.structs.replace(PHASE, warmup_s=0.5), [(0, GOOD)] * 4 + [(1.0, GOOD)] * 7)
-    assert (done.ops, done.bytes, done.verified) == (7, 7 * SIZE, 11)
-    assert sum(count for _, count in done.counts) == sum(count for _, count in done.first_counts) == 7
+    monkeypatch.setattr(worker, "TICK_S", 0.6)
+    done = load(PHASE, [(0, GOOD)] * 4 + [(1.0, GOOD)] * 7)
+    assert (done.ops, done.bytes, done.verified) == (11, 11 * SIZE, 11)
+    assert sum(count for _, count in done.counts) == sum(count for _, count in done.first_counts) == 11
     assert (ticks[0].ops, ticks[0].bytes) == (4, 4 * SIZE)
 
 
 def test_ticks_bear_the_times_at_which_they_were_due(ticks: list[Tick], monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is a little late would count for the next second."""
     monkeypatch.setattr(worker, "TICK_S", 0.125)
-    load(msgspec.structs.replace(PHASE, warmup_s=0.2), [(0.6, GOOD)])
-    assert ticks and [tick.at_s for tick in ticks] == [0.125 * number for number in range(-1, len(ticks) - 1)]
+    load(PHASE, [(0.6, GOOD)])
+    assert ticks and [tick.at_s for tick in ticks] == [0.125 * number for number in range(1, len(ticks) + 1)]
 
 
 def test_half_an_answer_times_out_and_is_no_part_of_what_is_verified(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,3 +77,12 @@ def test_an_upload_whose_end_says_200_and_then_an_error_has_failed() -> None:
     answers = [b'HTTP/1.1 200 OK\r\nEtag: "e"\r\nContent-Length: %d\r\n\r\n%b' % (len(body), body) for body in bodies]
     done = load(Phase("multipart", 0, 1, 60.0, 0.0), [(0, answer) for answer in answers])
     assert (done.ops, done.retried, done.errors) == (0, 0, {"200 InternalError": 1})
+
+
+def test_no_round_asks_for_what_the_one_before_has_left_in_caches() -> None:
+    def keys(begin_s: float) -> set[str]:
+        job = Job(Endpoint("x", "host", 1, "key", "secret"), "b", "", PHASE, SEED, 0, 1, [100_000], 0, begin_s)
+        steps = Steps(job, "20260131T235959Z")
+        return {request.key for _ in range(20) if (request := steps.next())}
+
+    assert len(keys(1.0) | keys(2.0)) == 40
