@@ -7,9 +7,10 @@ queues up to the target, so the machines are busy; when clients fill them, repai
 fewer losses the data survive, the more delay is put up with and the higher is the floor.
 
 Whether somebody would notice is no guess: nodes count the calls that clients wait for. While there are some, queues
-that repair makes itself are not welcome either, and the target is a small part of what it is otherwise. The floor then
-sinks, unless nothing more may be lost, to about as many calls as clients have under way (Little's law: their rate times
-what a call of repair takes), and one operation at least: a single client does not wait behind eight small ones.
+that repair makes itself are not welcome either, and the target is a small part of what it is otherwise. Unless nothing
+more may be lost, it is then no more than a call takes at rest: on a fast machine a millisecond is a long queue. And the
+floor sinks to about as many calls as clients have under way (Little's law: their rate times what a call of repair
+takes), and one operation at least: a single client does not wait behind eight small ones.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ OPEN_FLOOR = 4.0
 OPEN_TARGET = 8.0  # times TARGET_S, when nothing more may be lost
 HELD_BACK_BELOW = 2.0
 CLIENTS_TARGET = 0.02  # times the target, while clients are under way
+NOISE_S = 0.0002  # a delay that tells of no queue, however short the call
 WEIGHT_MIN = 0.125  # of an operation, however small it is
 CALLS_IN_FLOOR = 4 / WEIGHT_MIN  # each has some four under way
 CLIENTS_CALLS_MIN = 2  # of a node, between two of its reports
@@ -102,6 +104,8 @@ class Throttle:
             self._typical = median(s for _, s, _ in self._samples), median(base for *_, base in self._samples)
             if self.among_clients:
                 off = self._delay_s / (target_s * CLIENTS_TARGET)
+                if floor <= FLOOR:
+                    off = max(off, self._delay_s / max(self._typical[1], NOISE_S))
             else:
                 off = self._delay_s / max(target_s, self._typical[1])
             if off > 1:

@@ -210,13 +210,15 @@ def test_the_end_of_a_large_job_counts_as_large_beside_clients(has_clients: bool
     run(main, 5)
 
 
-def among_clients(throttle: Throttle, begin: float, end: float, *, took: float, best: float = 0.005) -> None:
+def among_clients(
+    throttle: Throttle, begin: float, end: float, *, took: float, best: float = 0.005, margin: int = 2
+) -> None:
     """Steps with repair always at work; a node tells of ten more calls of clients each time."""
     throttle.observe(begin, "op", best)
     for tick in range(round(begin * 10), round(end * 10)):
         throttle.hear(tick * 0.1, "n1", tick * 10)
         throttle.observe(tick * 0.1, "op", took)
-        throttle.step(tick * 0.1, margin=2, in_use=20)
+        throttle.step(tick * 0.1, margin=margin, in_use=20)
 
 
 def test_a_delay_that_nobody_minds_is_too_much_while_clients_are_under_way() -> None:
@@ -263,6 +265,18 @@ def test_where_clients_are_not_delayed_either_repair_goes_on_beside_them() -> No
     throttle = Throttle()
     among_clients(throttle, 0, 20, took=0.005)
     assert throttle.window == WINDOW_MAX and throttle.among_clients
+
+
+@pytest.mark.parametrize(
+    ("best_ms", "took_ms", "margin", "window"),
+    [(0.4, 1.0, 1, WEIGHT_MIN), (0.4, 0.6, 1, WINDOW_MAX), (0.4, 1.0, 0, WINDOW_MAX), (0.0, 0.1, 1, WINDOW_MAX)],
+)
+def test_on_a_fast_machine_calls_may_take_twice_as_long_as_at_rest(
+    best_ms: float, took_ms: float, margin: int, window: float
+) -> None:
+    throttle = Throttle()
+    among_clients(throttle, 0, 20, took=took_ms / 1000, best=best_ms / 1000, margin=margin)
+    assert throttle.window == window
 
 
 def test_repair_begins_slowly_among_clients_and_a_node_that_was_started_again_is_no_client() -> None:
