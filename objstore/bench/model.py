@@ -5,12 +5,16 @@ The result is what is written to a file, for `report` and for whoever reads it w
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
+from objstore.bench.histogram import Histogram
 from objstore.bench.presign import Signer
 from objstore.model.formats import json_decoder
 
 FORMAT = 1
+TICK_S = 0.5
 OPERATIONS = (
     "put", "multipart", "get", "range", "head", "missing", "list", "folders", "delete", "mixed", "degraded", "repair",
 )  # fmt: skip
@@ -75,14 +79,19 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True, tag=True):
-    """Of one process, twice a second: what was done since the last."""
+    """Of one process, every TICK_S: what was done since the last."""
 
     at_s: float  # since its job began
     ops: int
     bytes: int
     errors: int
-    p50_us: float
-    p99_us: float
+    counts: Sequence[tuple[int, int]] = ()  # these three: as of `Histogram`
+    total_us: int = 0
+    longest_us: int = 0
+
+    @property
+    def latency(self) -> Histogram:
+        return Histogram(self.counts, self.total_us, self.longest_us)
 
 
 class Done(msgspec.Struct, frozen=True, tag=True):

@@ -106,7 +106,9 @@ class Session:
         if phase.operation == "delete":  # each object once
             phase = msgspec.structs.replace(phase, warmup_s=0.0)
         if phase.warmup_s and not self.is_over:
-            await self._warm_up(phase, progress)
+            warm = summary(phase, await self._warm_up(phase, progress), [], [], None)
+            if self.is_over and warm.mismatches:  # else the phase tells them with its own
+                return msgspec.structs.replace(warm, early=True)
         if self.is_over:
             raise Ended("it was ended before the phase began")
         series = Series(phase, progress)
@@ -130,10 +132,10 @@ class Session:
         found = summary(phase, done, series.seconds, marks, meter)
         return msgspec.structs.replace(found, early=self.is_over, stolen=stolen)
 
-    async def _warm_up(self, phase: Phase, progress: Progress) -> None:
+    async def _warm_up(self, phase: Phase, progress: Progress) -> list[Done]:
         """Until its last operation has ended. One that went on would be counted without all of its time and CPU."""
         shorter = msgspec.structs.replace(phase, seconds=phase.warmup_s)
-        await self._run(shorter, lambda _, tick: progress(phase, min(0.0, tick.at_s - phase.warmup_s), tick))
+        return await self._run(shorter, lambda _, tick: progress(phase, min(0.0, tick.at_s - phase.warmup_s), tick))
 
     async def fill(self, phase: Phase, progress: Progress) -> None:
         """Writes what a phase needs and nobody has written. What fails is tried again; Unavailable once errors have

@@ -25,11 +25,10 @@ from types import FrameType
 
 from objstore.bench.connection import BUFFER_BYTES, Answer, Connection, open_connection
 from objstore.bench.histogram import Histogram
-from objstore.bench.model import Done, Job, Tick, decode_job, encode_line
+from objstore.bench.model import TICK_S, Done, Job, Tick, decode_job, encode_line
 from objstore.bench.multipart import BadAnswer
 from objstore.bench.steps import Request, Steps
 
-TICK_S = 0.5
 RETRY_PAUSE_S = 0.05
 TIMEOUT_S = 60.0
 FOLDED = 1000  # answers that are counted at a time: more would hold up those that wait meanwhile
@@ -135,9 +134,9 @@ class Load:
 
     def _tick(self, at_s: float) -> None:
         self._fold()
-        p50, p99 = self._recent.quantile_us(0.5), self._recent.quantile_us(0.99)
+        latency = self._recent.counts, self._recent.total_us, self._recent.longest_us
         try:
-            say(Tick(at_s, self._recent.count, self._tick_bytes, self._tick_errors, p50, p99))
+            say(Tick(at_s, self._recent.count, self._tick_bytes, self._tick_errors, *latency))
         except BrokenPipeError:
             os._exit(1)  # nobody is left who would end this
         self._recent = Histogram()

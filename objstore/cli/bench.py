@@ -371,10 +371,10 @@ class _Line:
         if not self._shows or passed < 0.5:
             return
         where = f"{at_s:.0f} of {phase.seconds:.0f} s" if not phase.objects else "writing the objects"
+        p50, p99 = (report.milliseconds(tick.latency.quantile_us(share) / 1000) for share in (0.5, 0.99))
         text = (
             f"{phase.operation:<6} {report.size_text(phase.size):>7}  {where:<20} {self._ops / passed:10,.0f} op/s "
-            f"{self._bytes / passed / (1 << 20):9,.1f} MiB/s  p50 {report.milliseconds(tick.p50_us / 1000)}  "
-            f"p99 {report.milliseconds(tick.p99_us / 1000)}  errors {self._errors}"
+            f"{self._bytes / passed / (1 << 20):9,.1f} MiB/s  p50 {p50}  p99 {p99}  errors {self._errors}"
         )
         print(f"\r\x1b[2K{text}", end="", file=sys.stderr, flush=True)
         self._began, self._ops, self._bytes = time.monotonic(), 0, 0

@@ -86,10 +86,10 @@ class OwnCluster:
             node, progress = status.node(name), status.repair
             if receipt is not None and status.is_whole:
                 seconds = (receipt.finished_ms - receipt.started_ms) / 1000
-                return Rebuilt("done", receipt.objects, receipt.bytes, seconds, "full redundancy")
+                return Rebuilt("done", receipt.objects, receipt.bytes, seconds, "full redundancy", receipt.started_ms)
             if progress is not None and progress.state in _WORKING and progress.kind == "repair":
                 idle_since = 0.0
-                return Rebuilt("working", progress.done, progress.bytes_done, text=status.summary)
+                return Rebuilt("working", progress.done, progress.bytes_done, 0.0, status.summary, progress.started_ms)
             if node is not None and node.state == "out" and status.is_whole:
                 idle_since = idle_since or time.monotonic()
                 if time.monotonic() - idle_since > _NOTHING_S:

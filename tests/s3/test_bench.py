@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import AsyncMock
@@ -16,10 +18,10 @@ import msgspec
 import pytest
 from botocore.config import Config
 
-from objstore.bench.model import Endpoint, Measured, Phase
+from objstore.bench.model import TICK_S, Endpoint, Measured, Phase, Tick
 from objstore.bench.multipart import PART_BYTES
 from objstore.bench.processes import Workers, with_children
-from objstore.bench.rebuild import Rebuilt, measure_repair
+from objstore.bench.rebuild import Rebuilt, _Seen, measure_repair
 from objstore.bench.report import notes
 from objstore.bench.session import Ended, Happening, Session
 from objstore.cli.main import main
@@ -141,14 +143,17 @@ def test_no_operation_is_counted_without_all_of_its_time(
     assert 0 < found.ops * found.latency.mean / 1000 <= found.seconds
 
 
-def test_wrong_bytes_are_seen(engine: MemoryEngine, url: str) -> None:
+@pytest.mark.parametrize("warmup_s", [0.1, 60.0])
+def test_wrong_bytes_are_seen_also_in_a_warm_up_that_is_ended(engine: MemoryEngine, url: str, warmup_s: float) -> None:
     async def run() -> Measured:
         phase = msgspec.structs.replace(PHASE, size=200_000)
         async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
             await session.measure(phase, lambda *_: None)
             for blob, data in engine.stored.items():
                 engine.stored[blob] = data[:-1] + bytes([data[-1] ^ 1])
-            return await session.measure(msgspec.structs.replace(phase, operation="get"), lambda *_: None)
+            gets = msgspec.structs.replace(phase, operation="get", warmup_s=warmup_s)
+            await session.fill(gets, lambda *_: None)
+            return await session.measure(gets, lambda *_: session.end_early())
 
     found = asyncio.run(run())
     assert found.ops > 0 and 0 < found.mismatches <= found.verified
@@ -192,30 +197,63 @@ def test_operations_at_a_rate_begin_when_they_are_due(url: str) -> None:
 
 
 @pytest.mark.long
-def test_the_speed_of_repair_is_what_the_cluster_says_and_gets_go_on_beside_it(url: str) -> None:
-    said: list[Rebuilt] = [
-        Rebuilt("waiting", 0, 0), *(Rebuilt("working", n, n << 20) for n in range(4)),
-        Rebuilt("done", 5, 5 << 20, 2.0, "full redundancy"),
-    ]  # fmt: skip
+def test_the_speed_of_repair_is_what_the_cluster_says_and_gets_count_from_before_it_says_so(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each tick is given a latency that tells when it came."""
+    said: list[Rebuilt] = []
+    ticked, add_gets, latency_us = asyncio.Event(), _Seen.add_gets, 100
+
+    def marked(seen: _Seen, phase: Phase, at_s: float, tick: Tick) -> None:
+        add_gets(seen, phase, at_s, Tick(at_s, 1, 0, 0, [(latency_us, 1)], latency_us, latency_us))
+        if tick.latency.count:
+            ticked.set()
+
+    async def go_on(with_us: int) -> None:
+        nonlocal latency_us
+        latency_us = with_us
+        ticked.clear()
+        await asyncio.wait_for(ticked.wait(), 30)
 
     async def harm() -> str:
+        await go_on(100)
+        started_ms = math.ceil(time.time() * 1000)
+        await go_on(50)
+        await go_on(10)
+        seconds = time.time() - started_ms / 1000
+        await asyncio.sleep(2 * TICK_S)
+        await go_on(100)
+        said.extend(Rebuilt("working", n, n << 20) for n in range(4))
+        said.append(Rebuilt("done", 5, 5 << 20, seconds, "full redundancy", started_ms))
         return "n8 killed"
 
     async def look() -> Rebuilt:
-        return said.pop(0)
+        return said.pop(0) if said[1:] else said[0]
 
     async def run() -> Measured:
         phase = msgspec.structs.replace(PHASE, operation="repair", rate=100.0)
-        async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
+        async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
             return await measure_repair(session, phase, lambda *_: None, harm, look)
 
+    monkeypatch.setattr(_Seen, "add_gets", marked)
     found = asyncio.run(run())
-    assert (found.ops, found.bytes, found.seconds) == (5, 5 << 20, 2.0) and sum(
-        one.bytes for one in found.series
-    ) == 5 << 20
+    assert (found.ops, found.bytes, found.seconds) == (5, 5 << 20, said[0].seconds)
+    assert sum(one.bytes for one in found.series) == 5 << 20
     assert [mark.text for mark in found.marks] == ["n8 killed", "repair begins", "full redundancy"]
-    assert found.before is not None and found.before.p50 > 0 and found.latency.p50 > 0
+    assert found.before is not None and found.before.p50 > 0 and found.latency.p999 == 0.05
     assert "GETs beside it" in "\n".join(notes(found)) and buckets(url) == []
+
+
+def test_no_node_is_ended_for_a_bench_that_was(url: str) -> None:
+    harm = AsyncMock(side_effect=AssertionError)
+
+    async def run() -> Measured:
+        phase = msgspec.structs.replace(PHASE, operation="repair", rate=100.0, seconds=60.0, warmup_s=0.0)
+        async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
+            await session.fill(phase, lambda *_: None)
+            return await measure_repair(session, phase, lambda *_: session.end_early(), harm, harm)
+
+    assert asyncio.run(run()).early
 
 
 def test_an_endpoint_that_refuses_is_said_so(url: str) -> None:
