@@ -85,6 +85,7 @@ async def measure_repair(session: Session, phase: Phase, progress: Progress, har
     finally:
         if readers is not None:
             readers.cancel()
+            await asyncio.gather(readers, return_exceptions=True)  # before anybody else needs their processes
     result = summary(phase, [], seen.series, seen.marks, meter if seen.works else None)
     result = msgspec.structs.replace(
         result, ops=found.objects, bytes=found.bytes, seconds=found.seconds, early=session.is_over

@@ -105,11 +105,10 @@ class Session:
             await self.fill(phase, progress)
         if phase.operation == "delete":  # each object once
             phase = msgspec.structs.replace(phase, warmup_s=0.0)
-        if phase.warmup_s and not self.is_over:
-            warm = summary(phase, await self._warm_up(phase, progress), [], [], None)
-            if self.is_over and warm.mismatches:  # else the phase tells them with its own
-                return msgspec.structs.replace(warm, early=True)
+        warm = await self._warm_up(phase, progress) if phase.warmup_s and not self.is_over else []
         if self.is_over:
+            if any(one.mismatches for one in warm):  # which the phase would have told with its own
+                return msgspec.structs.replace(summary(phase, warm, [], [], None), early=True)
             raise Ended("it was ended before the phase began")
         series = Series(phase, progress)
         marks: list[Mark] = []
