@@ -4,6 +4,9 @@ A cell is the median of the rounds: operations a second, and in brackets the mil
 each. The last column is the first server over the best rival of that row, in both. `uncached` is no rival but objstore
 with `gateway.cache = "off"`. Each row has a bucket of its own, and reads find the same objects on all servers. How
 these are set up: bench/servers.py. A request that fails ends the bench if it was ours; those of rivals are named.
+However it ends, the rows that are done are shown.
+
+What is written stays as long as its server, tens of GB: so objects below, of and above 1 MiB each have new ones.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
+from itertools import groupby
 from typing import NamedTuple
 
 import msgspec
@@ -22,6 +26,7 @@ from bench.servers import SERVERS, Server, cpu_us, in_turn, per_s, sessions
 from objstore.bench import limits
 from objstore.bench.model import Measured, Phase
 from objstore.bench.report import aligned, size_text
+from objstore.model.errors import ObjstoreError
 from objstore.model.limits import KIB, MIB
 
 WARMUP_S = 1.0
@@ -104,14 +109,21 @@ def main(words: Sequence[str] | None = None) -> int:
         found.error(f"--only: there are {'; '.join(row.name for row in ROWS)}")
     machine = limits.of_machine() | limits.of_disk()
     steal = limits.Steal()
-    with ExitStack() as stack:
-        servers = [stack.enter_context(SERVERS[name]()) for name in names]
-        measured = {row.name: asyncio.run(measure(servers, row, arguments.seconds, arguments.rounds)) for row in rows}
-    machine["cores stolen by the host %"] = 100 * steal.share()
-    if arguments.json:
-        print(msgspec.json.encode({"rows": measured, "limits": machine}).decode())
-    else:
-        print(*table(measured), "", "  ".join(f"{name} {value:,.0f}" for name, value in machine.items()), sep="\n")
+    measured: dict[str, Rounds] = {}
+    try:
+        for _, alike in groupby(rows, lambda row: (row.size < MIB, row.size > MIB)):
+            with ExitStack() as stack:
+                servers = [stack.enter_context(SERVERS[name]()) for name in names]
+                for row in alike:
+                    measured[row.name] = asyncio.run(measure(servers, row, arguments.seconds, arguments.rounds))
+    except ObjstoreError as error:
+        raise SystemExit(f"{error}. If TMPDIR was full, name another, or fewer --seconds or --servers.") from None
+    finally:
+        machine["cores stolen by the host %"] = 100 * steal.share()
+        if arguments.json:
+            print(msgspec.json.encode({"rows": measured, "limits": machine}).decode())
+        elif measured:
+            print(*table(measured), "", "  ".join(f"{name} {value:,.0f}" for name, value in machine.items()), sep="\n")
     return 0
 
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
+from bench import rivals
 from bench.rivals import table
 from bench.servers import in_turn
 from objstore.bench.model import Measured, Phase, Quantiles
+from objstore.model.errors import Unavailable
 
 
 def measured(ops: int, cpu_s: float) -> Measured:
@@ -43,3 +46,24 @@ def test_a_failed_request_of_a_rival_is_named_and_one_of_ours_ends_the_bench() -
     assert lines[2:] == ["not counted in put: 4 times 500 InternalError of rival"]
     with pytest.raises(SystemExit, match="InternalError"):
         rounds_of("objstore")
+
+
+def test_larger_objects_have_new_servers_and_a_failure_leaves_the_rows_before_it(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    used: set[object] = set()
+
+    async def measure(servers: list[object], row: rivals.Row, *_: object) -> rivals.Rounds:
+        if row == rivals.ROWS[-1]:
+            raise Unavailable("it takes no more")
+        used.update(servers)
+        return {"objstore": [measured(100, 1.0)]}
+
+    monkeypatch.setattr(rivals, "measure", measure)
+    monkeypatch.setattr(rivals, "SERVERS", {"objstore": lambda: nullcontext(object())})
+    monkeypatch.setattr("objstore.bench.limits.of_machine", dict)
+    monkeypatch.setattr("objstore.bench.limits.of_disk", dict)
+    with pytest.raises(SystemExit, match="it takes no more"):
+        rivals.main([])
+    shown = capsys.readouterr().out
+    assert len(used) == 3 and all(row.name in shown for row in rivals.ROWS[:-1])
