@@ -47,6 +47,7 @@ from objstore.model.traffic import Traffic
 STRANGERS_PERCENT = 75  # of the requests in flight, at most, are of clients that have not signed
 PLAIN_BYTES_MAX = 4096  # a longer head is left to the parser,
 BODY_BYTES_MAX = 256 * 1024  # ... and a longer body
+READS = (b"GET ", b"HEAD ")  # how they begin
 CLIENT_GONE = "ClientGone"  # in the log only
 _KNOWN = nullcontext()
 
@@ -114,24 +115,26 @@ class Gateway:
     def _is_draining(self) -> bool:
         return self.draining
 
-    def at_once(self, connection: web.RequestHandler, request: bytes, peer: Client) -> bytes | Begun | None:
-        """The whole response, counted and logged. Else this request has to be handled, unless `looked` answers it."""
-        if not request.startswith((b"GET ", b"HEAD ")):
+    def at_once(
+        self, connection: web.RequestHandler, request: bytes, peer: Client, began: float
+    ) -> bytes | Begun | None:
+        """The whole response, counted and logged. Else this request has to be handled, unless `looked` answers it.
+        `began`: monotonic seconds, by which it had come."""
+        if not request.startswith(READS):
             if request.startswith(b"OPTIONS "):
-                return self._preflight(request, peer)
-            return self._begin_write(connection, request)
+                return self._preflight(request, peer, began)
+            return self._begin_write(connection, request, began)
         if len(request) > PLAIN_BYTES_MAX:
             return None
-        clock = self.settings.clock
-        began, now_ms = clock.monotonic(), clock.wall_ms()
-        answer = None if self.draining else self._ready.find(request, peer, now_ms)
+        now_ms = self.settings.clock.wall_ms()
+        answer = None if self.draining else self._ready.find(request, peer, now_ms, began)
         if answer is not None:
             return self._render(answer, peer.remote, began, now_ms)
         asked = self._plain.read(request, now_ms / 1000)
         if asked is None:
             return None
         may_wait = self._may_wait(asked)
-        made = None if self.draining else self._ready.make(request, asked, peer, now_ms, may_wait=may_wait)
+        made = None if self.draining else self._ready.make(request, asked, peer, now_ms, began, may_wait=may_wait)
         if isinstance(made, Answer):
             return self._render(made, peer.remote, began, now_ms)
         if made is not None and not made.task.done():
@@ -142,17 +145,14 @@ class Gateway:
         self._take_on(connection)
         return Begun(asked, began, made, b"")
 
-    def _preflight(self, request: bytes, peer: Client) -> bytes | None:
-        clock = self.settings.clock
-        began = clock.monotonic()
+    def _preflight(self, request: bytes, peer: Client, began: float) -> bytes | None:
         asked = None if self.draining or len(request) > PLAIN_BYTES_MAX else self._plain.preflight(request)
         answer = None if asked is None else self._ready.of_preflight(asked)
-        return None if answer is None else self._render(answer, peer.remote, began, clock.wall_ms())
+        return None if answer is None else self._render(answer, peer.remote, began, self.settings.clock.wall_ms())
 
-    def _begin_write(self, connection: web.RequestHandler, request: bytes) -> Begun | None:
-        clock = self.settings.clock
-        began, end = clock.monotonic(), request.find(b"\r\n\r\n", 0, PLAIN_BYTES_MAX) + 4
-        asked = self._plain.read(request[:end], clock.wall_ms() / 1000)
+    def _begin_write(self, connection: web.RequestHandler, request: bytes, began: float) -> Begun | None:
+        end = request.find(b"\r\n\r\n", 0, PLAIN_BYTES_MAX) + 4
+        asked = self._plain.read(request[:end], self.settings.clock.wall_ms() / 1000)
         if asked is None:
             return None
         length, has_come = int(asked.headers.get("content-length", 0)), len(request) - end

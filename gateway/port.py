@@ -126,11 +126,14 @@ class Engine(Protocol):
         object, and it is made with these `headers` and `tags`. `finish` gives the checksums of the whole.
         InvalidWriteOffset, TooManyParts, NotAppendable (versioned)."""
 
-    def watch(self, bucket: str, key: str, version_id: str | None = None) -> tuple[ObjectInfo | NotFound, Watch] | None:
-        """What `head_object` says, or raises. None: that, or a change of it, could not be told without waiting."""
+    def watch(
+        self, bucket: str, key: str, version_id: str | None = None, came_at: float = inf
+    ) -> tuple[ObjectInfo | NotFound, Watch] | None:
+        """What `head_object` says, or raises. None: that, or a change of it, could not be told without waiting.
+        `came_at`: see `put_object`."""
 
-    def is_unchanged(self, watch: Watch) -> bool:
-        """True: `head_object`, and `get_bucket` without `fresh`, say now what they have said since the watch began."""
+    def is_unchanged(self, watch: Watch, came_at: float = inf) -> bool:
+        """True: `head_object`, and `get_bucket` without `fresh`, say now what they said when the watch began."""
 
     async def head_object(self, bucket: str, key: str, version_id: str | None = None) -> ObjectInfo:
         """The newest version, or the one that is named. NoSuchKey, NoSuchVersion, IsDeleteMarker."""

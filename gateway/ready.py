@@ -8,7 +8,7 @@ the request, from who is behind its key, from bucket and object, and from circum
 which it is kept; the next are looked at each time before it is sent. Of circumstances only two may count, and are
 looked at too: whether the signature is valid, and the peer. What a policy decides by others (`gateway.leave`) is left
 to the handler, as are encrypted fragments, what needs a client's key, and every error but two: that there is no such
-key, and that a private bucket is not for strangers. These answers are never kept, nor are those to preflights, which
+key, and that a private bucket is not for strangers. The latter is never kept, nor is the answer to a preflight: they
 follow from the bucket alone. One that was decrypted is: this memory has the keys of the cluster anyway. What is
 answered at once is never in flight, so it is not told to slow down.
 """
@@ -19,6 +19,7 @@ import asyncio
 from collections import OrderedDict
 from functools import cache
 from http import HTTPStatus
+from sys import getsizeof
 from typing import Final
 
 import msgspec
@@ -51,7 +52,8 @@ from objstore.model.turnover import Comers, Turnover
 
 BYTES_MAX: Final = 64 * MIB  # where the settings allow no more
 UNUSED_MS: Final = 30_000  # then an answer makes room for any other: most URLs are signed anew some time
-_OBJECTS_BYTES: Final = 1200  # what Python needs for an answer besides the bytes in it
+_OBJECTS_BYTES: Final = 1200  # what Python needs for an answer besides the bytes in it,
+_ERROR_BYTES: Final = 600  # ... and for an error besides its message
 _UNSIGNED: Final = anonymous({})
 _SHORTENING: Final = frozenset(("range", "if-none-match", "if-modified-since"))
 
@@ -68,14 +70,15 @@ class Answer(msgspec.Struct, gc=False):
     path: str
     status: int
     length: int
-    error: S3Error | None = None  # its document has the id, so `render` makes it, once
+    error: S3Error | None = None  # its document has the id, so `render` makes it, and sets `length`
 
     def render(self, request_id: str, now_ms: int) -> bytes:
+        head, body = self.head, self.body
         if self.error is not None and self.method == "GET":
-            self.body = render_error(self.error, resource=self.path, request_id=request_id)
-            self.length = len(self.body)
-            self.head += f"Content-Length: {self.length}\r\n"
-        return f"{self.head}x-amz-request-id: {request_id}\r\nDate: {http_date(now_ms)}\r\n\r\n".encode() + self.body
+            body = render_error(self.error, resource=self.path, request_id=request_id)
+            self.length = len(body)
+            head += f"Content-Length: {self.length}\r\n"
+        return f"{head}x-amz-request-id: {request_id}\r\nDate: {http_date(now_ms)}\r\n\r\n".encode() + body
 
 
 class _Kept(msgspec.Struct, gc=False):
@@ -104,7 +107,7 @@ class Looking:
 
 
 class ReadyAnswers:
-    """Of one process. A `request` is all that has come since the last one ended."""
+    """Of one process. A `request` is all that has come since the last one ended. `came_at`: see `Engine.watch`."""
 
     def __init__(self, engine: Engine, settings: GatewaySettings, callers: Callers, leaves: Leaves) -> None:
         self._engine = engine
@@ -117,19 +120,19 @@ class ReadyAnswers:
         self._bytes = 0
         self._turnover = Turnover()
 
-    def find(self, request: bytes, peer: Client, now_ms: int) -> Answer | None:
+    def find(self, request: bytes, peer: Client, now_ms: int, came_at: float) -> Answer | None:
         """One that was kept."""
         kept = self._answers.get(request)
         if kept is None:
             return None
-        if self._may_ask(kept.answer, now_ms) and self._holds(kept, peer):
+        if self._may_ask(kept.answer, now_ms) and self._holds(kept, peer, came_at):
             kept.used_ms = now_ms
             return kept.answer
         self._drop(request)
         return None
 
-    def _holds(self, kept: _Kept, peer: Client) -> bool:
-        return (kept.peer is None or kept.peer == peer) and self._engine.is_unchanged(kept.watch)
+    def _holds(self, kept: _Kept, peer: Client, came_at: float) -> bool:
+        return (kept.peer is None or kept.peer == peer) and self._engine.is_unchanged(kept.watch, came_at)
 
     def _may_ask(self, answer: Answer, now_ms: int) -> bool:
         """Still. If not, the handler says why."""
@@ -142,7 +145,7 @@ class ReadyAnswers:
         return self._callers.peek(answer.auth.access_key, answer.caller.token, now_ms / 1000) is answer.caller
 
     def make(
-        self, request: bytes, asked: Reading, peer: Client, now_ms: int, *, may_wait: bool
+        self, request: bytes, asked: Reading, peer: Client, now_ms: int, came_at: float, *, may_wait: bool
     ) -> Answer | Looking | None:
         """`asked`: what the request says. None: it has to be handled."""
         bucket, key, version_id = asked.target.bucket, asked.target.key, asked.target.query.get("versionId")
@@ -152,14 +155,14 @@ class ReadyAnswers:
             return None
         name = asked.gist + asked.target.path
         if (kept := self._answers.get(name)) is not None:
-            if kept.answer.caller is asked.caller and self._holds(kept, peer):
+            if kept.answer.caller is asked.caller and self._holds(kept, peer, came_at):
                 kept.used_ms = now_ms
                 if self._came_before(request, asked):
                     own = msgspec.structs.replace(kept.answer, auth=asked.auth)
                     self._keep(request, own, kept.watch, kept.peer, now_ms)
                 return kept.answer
             self._drop(name)
-        watched = self._engine.watch(bucket, key, version_id)
+        watched = self._engine.watch(bucket, key, version_id, came_at)
         if watched is None:
             known = self._engine.peek_bucket(bucket) if may_wait else None
             if known is None or self._leaves.to_read(asked, peer, known, "") is Leave.NONE:
@@ -171,13 +174,15 @@ class ReadyAnswers:
         if leave is Leave.NONE:
             return None
         if isinstance(info, NotFound):
-            return self.of_missing(asked, peer, watch.bucket, info)
-        answer = self.of(asked, watch.bucket, info)
-        if answer is None:
+            if (answer := self.of_missing(asked, peer, watch.bucket, info)) is None:
+                return None
+            if not asked.caller.is_root:  # his leave to know it may be for this peer alone
+                leave = Leave.THIS_PEER
+        elif (answer := self.of(asked, watch.bucket, info)) is None:
             found: asyncio.Future[ObjectInfo] = asyncio.get_running_loop().create_future()
             found.set_result(info)
             return Looking(watch.bucket, found)
-        if answer.body and info.blobs:  # the cache has these bytes, and decides for how long
+        elif answer.body and info.blobs:  # the cache has these bytes, and decides for how long
             return answer
         only = peer if leave is Leave.THIS_PEER else None
         if self._came_before(request, asked):
@@ -243,6 +248,8 @@ class ReadyAnswers:
 
     def _keep(self, name: bytes | str, answer: Answer, watch: Watch, peer: Client | None, now_ms: int) -> None:
         weight = len(name) + len(answer.head) + len(answer.body) + len(answer.path) + watch.weight + _OBJECTS_BYTES
+        if answer.error is not None:
+            weight += getsizeof(answer.error.message) + _ERROR_BYTES
         room = max(BYTES_MAX, self._settings.room_bytes)
         if self._bytes + weight > room and not self._has_unused(now_ms) and not self._turnover.admits():
             return

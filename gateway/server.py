@@ -23,7 +23,7 @@ from aiohttp.http_exceptions import LineTooLong
 
 from gateway import coming
 from gateway.accepting import Listener
-from gateway.app import Begun, Gateway, Last
+from gateway.app import READS, Begun, Gateway, Last
 from gateway.coming import Coming
 from gateway.framing import Framed
 from gateway.handlers.callers import Client
@@ -33,6 +33,7 @@ from gateway.s3.errors import S3Error
 from gateway.s3.target import FIELDS_MAX
 from gateway.settings import GatewaySettings
 from gateway.sharing import Line, Sharing
+from gateway.turn import Turn
 from objstore.model.errors import ConfigError
 from objstore.model.traffic import Traffic
 
@@ -46,31 +47,6 @@ _LOOPBACK = ("127.0.0.1", "::1")
 
 # The parser may get a body that is `Coming` too (`_catch_up`), where nobody reads it: that must not stop the socket.
 assert coming.BYTES_MAX <= 2 * READ_BUFFER_BYTES
-
-
-class _Outbox:
-    """Ready answers leave together at the end of a turn of the loop: each write wakes a client, and whatever the
-    interpreter does after that finds its caches cold. A client that is alone does not wait."""
-
-    def __init__(self) -> None:
-        self.waiting: dict[asyncio.Transport, bytes] = {}
-        self._last: asyncio.Transport | None = None
-
-    def put(self, transport: asyncio.Transport, response: bytes) -> None:
-        """Whoever does anything else with this transport sends first, if it is `waiting`."""
-        if not self.waiting:
-            if transport is self._last:
-                transport.write(response)
-                return
-            asyncio.get_running_loop().call_soon(self.send)
-        self._last = transport
-        self.waiting[transport] = response
-
-    def send(self) -> None:
-        waiting, self.waiting = self.waiting, {}
-        for transport, response in waiting.items():
-            if not transport.is_closing():
-                transport.write(response)
 
 
 class _Connection(Framed):
@@ -87,8 +63,9 @@ class _Connection(Framed):
         "_has_begun",
         "_has_ended",
         "_held",
-        "_outbox",
         "_peer",
+        "_turn",
+        "_unread",
         "_unsent",
         "_watch",
     )
@@ -96,10 +73,11 @@ class _Connection(Framed):
     def __init__(self, manager: _Server, begin: bytes, **options: Any) -> None:
         super().__init__(manager, **options)
         self._gateway = manager.gateway
-        self._outbox = manager.outbox
+        self._turn = manager.turn
         self._begin = begin
         self._has_begun = False  # to wait for requests
         self._has_ended = False  # the client has closed its direction
+        self._unread = b""  # the beginning of a request, until all others of this turn of the loop have come
         self._begun: Begun | None = None  # the next request to be handled
         self._held: bytes | bytearray = b""  # that one, while it is kept from the parser: it may be answered without
         self._coming: Coming | None = None  # its body, until that is whole
@@ -136,8 +114,21 @@ class _Connection(Framed):
             self._parse_more(data)
         elif sharing is not None and self._is_waiting() and sharing.gives(transport, data):
             return
-        elif not self._answers_at_once(transport, data):
+        elif data.startswith(READS) and self._turn.defers(transport, self._read):
+            self._unread = data
+        elif not self._answers_at_once(transport, data, self._gateway.settings.clock.monotonic()):
             self._parse_begin(data)
+
+    def _read(self, came_at: float) -> None:
+        begin, self._unread, transport = self._unread, b"", self.transport
+        if not begin or transport is None:
+            return
+        try:
+            if not self._answers_at_once(transport, begin, came_at):
+                self._parse_begin(begin)
+        except Exception:  # noqa: BLE001  as the loop does for `data_received`: the others of this turn go on
+            _log.exception("unexpected error of a connection")
+            transport.abort()
 
     def _holds_more(self, body: Coming, data: bytes) -> bool:
         """False: the parser has to get them, too. It sees all of a request or nothing, so takes no body for one."""
@@ -150,12 +141,12 @@ class _Connection(Framed):
         self._left = body.left
         return True
 
-    def _answers_at_once(self, transport: asyncio.Transport, request: bytes) -> bool:
+    def _answers_at_once(self, transport: asyncio.Transport, request: bytes, came_at: float) -> bool:
         """Not before earlier ones are answered, nor to a client that does not read."""
         if self._answered != self._request_count or self._paused or self._close:
             return False
         try:
-            outcome = self._gateway.at_once(self, request, self._peer)
+            outcome = self._gateway.at_once(self, request, self._peer, came_at)
         except Exception:  # noqa: BLE001  else the client would wait for ever
             _log.exception(_BUG)
             return False
@@ -214,17 +205,20 @@ class _Connection(Framed):
             transport.write(response)
             self.force_close()
         elif response:
-            self._outbox.put(transport, response)
+            self._turn.answer(transport, response)
         self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
 
     def _catch_up(self) -> None:
         """Before anything else happens here, all is as if there were no ready answers: what was answered is written,
         and what was not is parsed."""
-        if self._held:
+        if self._unread:
+            begin, self._unread = self._unread, b""
+            self._parse_begin(begin)
+        elif self._held:
             request, self._held = self._held, b""
             self._parse(bytes(request))
-        elif self.transport in self._outbox.waiting:
-            self._outbox.send()
+        elif self.transport in self._turn.unsent:
+            self._turn.send()
 
     def _process_keepalive(self) -> None:
         self._catch_up()
@@ -268,7 +262,7 @@ class _Connection(Framed):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """One at work stays begun: if it was parsed too, `handle` is still to come, and must not do it again."""
-        begun, self._held = self._begun, b""
+        begun, self._held, self._unread = self._begun, b"", b""
         if begun is not None and begun.looking is not None and begun.body is None:
             self._begun = None
             begun.looking.task.cancel()
@@ -359,7 +353,7 @@ class _Server(web.Server):
     def __init__(self, gateway: Gateway, **options: Any) -> None:
         super().__init__(lambda request: cast(_Connection, request.protocol).handle(request), **options)
         self.gateway = gateway
-        self.outbox = _Outbox()
+        self.turn = Turn(gateway.settings.clock)
 
     def __call__(self, begin: bytes = b"") -> web.RequestHandler:
         return _Connection(self, begin, loop=self._loop, **self._kwargs)

@@ -115,8 +115,11 @@ class Buckets:
             known = self._cache.get(name)
         return None if known is None else known.info
 
-    def is_current(self, bucket: BucketInfo) -> bool:
-        """True: `info` would find it so now. False: it may not, or would have to wait."""
+    def is_current(self, bucket: BucketInfo, since: float = inf) -> bool:
+        """True: it is so now, or was at some moment after `since` (see `ask`). False: that cannot be told at once."""
+        known = self._cache.get(bucket.name)
+        if known is not None and known.until > since + CACHE_S:
+            return known.info is bucket
         now, value = self._clock.monotonic(), self._registers.peek(bucket_key(bucket.name))
         if value is None:
             return False

@@ -1,10 +1,15 @@
 """What an object is, and whether it is still that, told without waiting: for who keeps what he makes of it (INV-30).
 
 Bucket and register are compared by identity. What was changed and changed back is another object in memory, so "the
-same as before" also means "the same all the time between".
+same as before" also means "the same all the time between". That is not so of an absent register, and need not be.
+
+A key that is missing may be in a later bucket of the same name. So the bucket must be seen after the request came; it
+may be before the register is. If it was deleted between the two it was empty then (INV-8), and the key was missing.
 """
 
 from __future__ import annotations
+
+from math import inf
 
 import msgspec
 
@@ -26,6 +31,7 @@ class Watch(msgspec.Struct, frozen=True, gc=False):
     bucket: BucketInfo
     key: RegisterKey
     state: bytes
+    is_missing: bool  # the key has no version
 
     @property
     def weight(self) -> int:
@@ -39,7 +45,7 @@ class Watching:
         self._buckets = buckets
 
     def begin(
-        self, bucket_name: str, key: str, version_id: str | None = None
+        self, bucket_name: str, key: str, version_id: str | None = None, came_at: float = inf
     ) -> tuple[ObjectInfo | NotFound, Watch] | None:
         """With what `Objects.head` would say, or raise. None: it would have to ask nodes, or the register alone does
         not say what is there."""
@@ -53,16 +59,18 @@ class Watching:
         state = state_in(value)
         if moves_of(state).leaving is not None:
             return None
-        if not state.versions and not self._buckets.is_current(bucket):  # another may have its name, and this key
+        if not state.versions and not self._buckets.is_current(bucket, came_at):
             return None
-        watch = Watch(bucket, register, value.state)
+        watch = Watch(bucket, register, value.state, not state.versions)
         try:
             return info_in(state, value.data, bucket_name, key, version_id, versioned=bool(bucket.versioning)), watch
         except NotFound as missing:
             return missing.with_traceback(None), watch
 
-    def is_unchanged(self, watch: Watch) -> bool:
-        """Of an object that was there. True: a read that began now would find what all reads since `begin` have."""
+    def is_unchanged(self, watch: Watch, came_at: float = inf) -> bool:
+        """True: a read that came then (monotonic seconds; else now) may be told what `begin` has found."""
+        if watch.is_missing and not self._buckets.is_current(watch.bucket, came_at):
+            return False
         if self._buckets.peek(watch.bucket.name) is not watch.bucket:
             return False
         value = self._registers.peek(watch.key)

@@ -11,6 +11,7 @@ import select
 import socket
 import struct
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 import pytest
@@ -238,14 +239,18 @@ def test_a_bug_here_is_logged_and_the_request_handled(
 
 
 @pytest.mark.parametrize("then", ["more", "end"])
-def test_an_answer_that_waits_for_those_of_others_leaves_before_whatever_follows(rig: Rig, then: str) -> None:
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_what_waits_for_the_end_of_the_turn_is_before_whatever_follows(rig: Rig, then: str, is_answered: bool) -> None:
     request, connection = rig.request(), rig.gateway.running._server.connections[0]
     part = rig.request(more="Range: bytes=1-\r\n")
 
     async def in_one_turn() -> None:
         await rig.engine.get_bucket("mine")
         connection.data_received(request)
-        assert rig.gateway.running._server.outbox.waiting and connection.transport is not None
+        assert connection._unread and connection.transport is not None
+        if is_answered:
+            connection._read(inf)
+            assert rig.gateway.running._server.turn.unsent
         if then == "more":
             connection.data_received(part)
         elif not connection.eof_received():
@@ -254,6 +259,23 @@ def test_an_answer_that_waits_for_those_of_others_leaves_before_whatever_follows
     asyncio.run_coroutine_threadsafe(in_one_turn(), rig.gateway.loop).result()
     assert rig.hear().body == b"one"
     assert then == "end" or rig.hear().body == b"ne"
+
+
+def test_a_read_that_breaks_its_connection_holds_up_no_other_of_its_turn(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    request, server = rig.request(), rig.gateway.running._server
+    ours, other = server.connections[:2]
+    monkeypatch.setattr("gateway.framing.left_of_request", lambda begin: 0 if begin == request else 1 // 0)
+
+    async def in_one_turn() -> None:
+        server.turn._last = None
+        other.data_received(b"GET /no")
+        ours.data_received(request)
+
+    asyncio.run_coroutine_threadsafe(in_one_turn(), rig.gateway.loop).result()
+    assert rig.hear().body == b"one" and "ZeroDivisionError" in caplog.text
+    assert rig.ask(request).body == b"one" and (other.transport is None or other.transport.is_closing())
 
 
 @pytest.mark.parametrize("is_read_anew", [False, True])

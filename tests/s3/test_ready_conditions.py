@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import socket
 import time
 from collections.abc import Iterator
@@ -52,6 +53,15 @@ def test_nor_is_it_when_it_was_found_by_its_gist_and_kept_by_its_bytes(rig: Rig,
     *earlier, last = (rig.request(rig.s3.generate_presigned_url("get_object", X, life)) for life in range(600, 606))
     assert all(map(rig.becomes_ready, [*earlier, last, last]))
     assert [far.ask(request).status for request in (last, earlier[0])] == [403, 403]
+
+
+def test_nor_that_a_key_is_missing_where_all_may_read_and_one_may_list(rig: Rig, far: Rig) -> None:
+    anybody = {"Effect": "Allow", "Principal": "*", "Resource": ["arn:aws:s3:::mine", "arn:aws:s3:::mine/*"]}
+    statements = [anybody | {"Action": "s3:GetObject"}, anybody | {"Action": "s3:ListBucket", "Condition": NEAR}]
+    rig.s3.put_bucket_policy(Bucket="mine", Policy=json.dumps({"Version": "2012-10-17", "Statement": statements}))
+    request = rig.request(f"{rig.world.url}/mine/none")
+    assert {both_ways(rig, request) for _ in range(4)} == {(404, True)}
+    assert far.ask(request).status == 403
 
 
 def test_an_address_in_a_resource_counts_as_well(rig: Rig, far: Rig) -> None:

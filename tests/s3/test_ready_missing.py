@@ -45,6 +45,17 @@ def test_it_is_what_the_handler_makes_and_logs(
     assert rig.ask(rig.request(url)).body == b"now"
 
 
+@pytest.mark.parametrize("method", ["HEAD", "GET"])
+@pytest.mark.parametrize("key", ["x", "never"])
+def test_it_is_kept_until_the_key_is_written(rig: Rig, method: str, key: str) -> None:
+    rig.s3.delete_object(**X)
+    request = rig.request(rig.s3.generate_presigned_url(f"{method.lower()}_object", X | {"Key": key}), method)
+    assert {both_ways(rig, request) for _ in range(4)} == {(404, True)}
+    assert request in rig.gateway.running._server.gateway._ready._answers
+    rig.s3.put_object(Bucket="mine", Key=key, Body=b"now")
+    assert rig.ask(request).status == 200
+
+
 def test_delete_markers_and_missing_versions_are_left_to_the_handler(rig: Rig) -> None:
     rig.s3.put_bucket_versioning(Bucket="mine", VersioningConfiguration={"Status": "Enabled"})
     rig.s3.delete_object(**X)

@@ -243,11 +243,15 @@ def test_what_is_absent_from_a_bucket_says_nothing_of_the_next_with_its_name(pla
         await lister.settle()
         await lister.read("new")
         await asyncio.sleep(0.15)
-        assert [await lister.listed() for _ in range(3)][-1] == ([], True) and lister.engine.watch("b", "new")
+        assert [await lister.listed() for _ in range(3)][-1] == ([], True)
+        watched = lister.engine.watch("b", "new")
+        assert watched is not None and lister.engine.is_unchanged(watched[1])
         await other.delete_bucket("b")
         await other.create_bucket("b")
         await lister.put("new")
-        assert lister.engine.watch("b", "new") is None
+        came_at = lister.engine.registers._clock.monotonic()
+        assert lister.engine.watch("b", "new", None, came_at) is None
+        assert not lister.engine.is_unchanged(watched[1], came_at)
         assert await lister.listed() == (["new"], False)
 
     play(script)
