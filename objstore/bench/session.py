@@ -34,7 +34,7 @@ FILL_CONNECTIONS = 16  # at least
 FILL_S = 24 * 3600.0
 FILL_PATIENCE_S = 10.0
 
-Progress = Callable[[Phase, float, Tick], None]  # (phase, seconds since its begin, all processes together)
+Progress = Callable[[Phase, float, Tick], None]  # (phase, seconds since its begin, of one process)
 Act = Callable[[], Awaitable[str]]  # does something to the cluster, says what
 
 

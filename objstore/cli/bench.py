@@ -26,13 +26,13 @@ from urllib.parse import unquote, urlsplit
 import msgspec
 
 from objstore.bench import limits, picture, report
-from objstore.bench.model import OPERATIONS, Endpoint, Measured, Phase, Result, Tick, decode_result, encode_result
+from objstore.bench.model import OPERATIONS, Endpoint, Measured, Phase, Result, decode_result, encode_result
 from objstore.bench.processes import Workers, matching
 from objstore.bench.rebuild import measure_repair
 from objstore.bench.session import Ended, Happening, Progress, Session
 from objstore.cli.benchcluster import OwnCluster
+from objstore.cli.benchline import LiveLine
 from objstore.cli.main import EXIT_INTERRUPTED
-from objstore.cli.progress import is_terminal
 from objstore.cli.values import duration
 from objstore.config.kinds import parse_size
 from objstore.local.folder import locate
@@ -128,7 +128,7 @@ async def _run(arguments: argparse.Namespace) -> int:
     kills = _kills(arguments.kill, phases, place.cluster)
     limits = _limits(place, phases)
     measured: list[Measured] = []
-    line = _Line()
+    line = LiveLine()
     async with Workers(arguments.processes) as workers:
         session = Session(place.endpoint, workers, arguments.processes, place.pids)
         with _interruptible(session), contextlib.suppress(Ended):
@@ -175,7 +175,7 @@ async def _compare(arguments: argparse.Namespace) -> int:
         raise InvalidRequest(f"{alone[0]} is measured by `objstore bench run`, on one cluster")
     limits = _limits(places[0], phases)
     found: tuple[list[Measured], list[Measured]] = ([], [])
-    line = _Line()
+    line = LiveLine()
     async with Workers(arguments.processes) as workers:
         a, b = (Session(place.endpoint, workers, arguments.processes, place.pids) for place in places)
         with _interruptible(a, b), contextlib.suppress(Ended):
@@ -353,33 +353,3 @@ def _result(place: Place, measured: list[Measured], limits: dict[str, float], *,
         environment |= {"nodes": str(len(place.cluster.nodes())), "ec": str(shape.code)}
     at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     return Result(place.endpoint.name, at, environment, measured, partial, limits)
-
-
-class _Line:
-    """How it goes, in place on a terminal, else nothing: the table comes at the end."""
-
-    def __init__(self) -> None:
-        self._shows = is_terminal(sys.stderr)
-        self._began = time.monotonic()
-        self._ops = self._bytes = self._errors = 0
-
-    def show(self, phase: Phase, at_s: float, tick: Tick) -> None:
-        self._ops += tick.ops
-        self._bytes += tick.bytes
-        self._errors += tick.errors
-        passed = time.monotonic() - self._began
-        if not self._shows or passed < 0.5:
-            return
-        where = f"{at_s:.0f} of {phase.seconds:.0f} s" if not phase.objects else "writing the objects"
-        p50, p99 = (report.milliseconds(tick.latency.quantile_us(share) / 1000) for share in (0.5, 0.99))
-        text = (
-            f"{phase.operation:<6} {report.size_text(phase.size):>7}  {where:<20} {self._ops / passed:10,.0f} op/s "
-            f"{self._bytes / passed / (1 << 20):9,.1f} MiB/s  p50 {p50}  p99 {p99}  errors {self._errors}"
-        )
-        print(f"\r\x1b[2K{text}", end="", file=sys.stderr, flush=True)
-        self._began, self._ops, self._bytes = time.monotonic(), 0, 0
-
-    def end(self) -> None:
-        if self._shows:
-            print("\r\x1b[2K", end="", file=sys.stderr, flush=True)
-        self._errors = 0
