@@ -27,7 +27,7 @@ _Key: TypeAlias = tuple[BucketId, Space, int, Rollup]
 
 
 class Sequel(NamedTuple):
-    """The page that follows what is known."""
+    """The page that follows what is known, and ends where more is known."""
 
     key: _Key
     start: bytes
@@ -121,7 +121,7 @@ class Known:
         wanted = min(behind, AHEAD_PAGES * limit, SCAN_RECORDS_MAX)
         if behind < WALK_PAGES * limit or ahead >= wanted + limit:
             return None
-        held.awaits = Sequel(key, until, end, wanted)
+        held.awaits = Sequel(key, until, held.end_of_gap(until, end), wanted)
         return held.awaits
 
     def add_sequel(self, sequel: Sequel, page: Page) -> None:
@@ -172,6 +172,11 @@ class _Partition:
         """The one that it is in, or ends at it; else an empty one."""
         at = bisect_right(self._starts, name) - 1
         return (name, name) if at < 0 or self._untils[at] < name else (self._starts[at], self._untils[at])
+
+    def end_of_gap(self, name: bytes, end: bytes) -> bytes:
+        """Where the next range behind that name starts, or `end` (b"": none) if that is sooner."""
+        at = bisect_right(self._starts, name)
+        return self._starts[at] if at < len(self._starts) and self._starts[at] < (end or _LAST) else end
 
     def count_below(self, name: bytes) -> int:
         return bisect_left(self._names, name)

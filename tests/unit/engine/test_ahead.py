@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 
 import pytest
 
@@ -41,6 +42,40 @@ def test_as_much_is_read_ahead_as_lies_behind_and_only_once() -> None:
     page = find(known, NAMES[7], limit=20)
     assert page is not None and page.names == NAMES[7:17] and page.more
     assert sequel(known, NAMES[7]) is None and sequel(known, NAMES[10]) is not None
+
+
+@pytest.mark.parametrize(("end", "read_to"), [(b"", 13), (NAMES[15], 13), (NAMES[12], 12)])
+def test_what_is_known_further_on_is_not_read_again(end: bytes, read_to: int) -> None:
+    known = having_read(10)
+    add(known, NAMES[13], b"", read(NAMES[13], b"", 5))
+    wanted = sequel(known, NAMES[7], end)
+    assert wanted is not None and wanted.end == NAMES[read_to]
+    known.add_sequel(wanted, read(wanted.start, wanted.end, wanted.limit))
+    page = find(known, NAMES[7], limit=20)
+    assert page is not None and page.names == NAMES[7 : 18 if read_to == 13 else 12] and page.more
+
+
+@pytest.mark.parametrize("delimiter", ["", "/"])
+def test_scattered_lists_and_what_is_read_between_them_fit_together(
+    delimiter: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("objstore.engine.listing.PAGE_MIN", 2)
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, boards=SimBoards()) as sim:
+            lister, writer = sim.engines[:2]
+            await writer.create_bucket("b")
+            keys = [f"{at // 20:02d}{'---/'[at // 20 % 4]}{at:03d}" for at in range(600)]
+            for first in range(0, len(keys), 50):
+                await asyncio.gather(*[writer.put_object("b", key, body(b""), 0, {}) for key in keys[first:][:50]])
+            await asyncio.sleep(1)
+            for after in random.Random(1).choices(keys, k=150):
+                page = await lister.list_objects("b", after=after, delimiter=delimiter, limit=8)
+                wanted = {key[:3] if key[2] == delimiter else key for key in keys if key > after}
+                assert sorted(page.keys + page.prefixes) == sorted(wanted)[:8]
+                await asyncio.sleep(0.02)
+
+    run(main, 1)
 
 
 @pytest.mark.parametrize("whole", [b"", b"other"])
