@@ -293,7 +293,8 @@ class _Connection(Framed):
 
     def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp always closes
         """True: the client has closed its direction after a whole request, and still gets its answer (RFC 9112, 9.6).
-        TLS has no such half."""
+        TLS has no such half: there only a ready answer is in time."""
+        self._read(self._gateway.settings.clock.monotonic())
         self._catch_up()
         if self.transport is None or self.transport.get_extra_info("ssl_object") is not None:
             return False
@@ -402,6 +403,7 @@ class RunningGateway:
         await asyncio.sleep(notice_s)
         if self._listener is not None:
             self._listener.close()
+        self._server.turn.end()  # a read that waits for it is not in flight yet
         for connection in self._server.connections:
             if not gateway.is_busy(connection):
                 connection.force_close()

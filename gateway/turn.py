@@ -42,17 +42,18 @@ class Turn:
             if not transport.is_closing():
                 transport.write(response)
 
-    def _waits(self, transport: asyncio.Transport) -> bool:
-        """For others, as the first of this turn."""
-        if transport is not self._last:
-            self._will_end = True
-            asyncio.get_running_loop().call_soon(self._end, context=self._context)
-        return self._will_end
-
-    def _end(self) -> None:
+    def end(self) -> None:
+        """Comes by itself, and may be called sooner."""
         while self._reads:
             reads, self._reads, came_at = self._reads, [], self._clock.monotonic()
             for read in reads:
                 read(came_at)
         self._will_end = False
         self.send()
+
+    def _waits(self, transport: asyncio.Transport) -> bool:
+        """For others, as the first of this turn."""
+        if transport is not self._last:
+            self._will_end = True
+            asyncio.get_running_loop().call_soon(self.end, context=self._context)
+        return self._will_end

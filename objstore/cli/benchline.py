@@ -18,33 +18,34 @@ class LiveLine:
 
     def __init__(self) -> None:
         self._shows = is_terminal(sys.stderr)
-        self._phase: Phase | None = None
+        self._job: tuple[Phase, bool] | None = None  # and whether it is the warm-up
         self._ticks: list[Tick] = []  # that were not shown yet,
-        self._since_s = self._until_s = 0.0  # ... and their span; up to 0 it is of the warm-up
+        self._since_s = self._until_s = 0.0  # ... and their span
         self._errors = 0
 
     def show(self, phase: Phase, at_s: float, tick: Tick) -> None:
         """A `Progress`."""
-        if phase != self._phase:
-            self._phase, self._ticks = phase, []
-            self._since_s, self._until_s = at_s - TICK_S, at_s
-        if at_s > self._until_s >= self._since_s + TICK_S:
-            self._write(self._text(phase))
+        if (job := (phase, at_s <= 0)) != self._job:
+            self._job, self._ticks = job, []
+            self._since_s = self._until_s = 0.0
+        if tick.at_s > self._until_s >= self._since_s + TICK_S:
+            self._write(self._text(*job))
             self._ticks, self._since_s = [], self._until_s
-        self._until_s = max(self._until_s, at_s)
+        self._until_s = max(self._until_s, tick.at_s)
         self._ticks.append(tick)
         self._errors += tick.errors
 
     def end(self) -> None:
         self._write("")
-        self._phase, self._errors = None, 0
+        self._job, self._errors = None, 0
 
-    def _text(self, phase: Phase) -> str:
+    def _text(self, phase: Phase, is_warmup: bool) -> str:
         seconds, latency = self._until_s - self._since_s, Histogram()
         for tick in self._ticks:
             latency.merge(tick.latency)
         ops, moved = sum(tick.ops for tick in self._ticks), sum(tick.bytes for tick in self._ticks)
-        text = f"{phase.operation} {report.size_text(phase.size)}, {_where(phase, self._until_s)}:"
+        where = "warming up" if is_warmup else _where(phase, self._until_s)
+        text = f"{phase.operation} {report.size_text(phase.size)}, {where}:"
         text += f" {ops / seconds:,.0f} op/s  {moved / seconds / MIB:,.1f} MiB/s"
         if self._errors:
             text += f"  errors {self._errors}"
@@ -64,4 +65,4 @@ def _where(phase: Phase, at_s: float) -> str:
         return "preparing"
     if phase.operation == "repair":  # takes as long as it does
         return f"{at_s:.0f} s"
-    return "warming up" if at_s <= 0 else f"{at_s:.1f} of {phase.seconds:g} s"
+    return f"{at_s:.1f} of {phase.seconds:g} s"

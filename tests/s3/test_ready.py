@@ -238,7 +238,7 @@ def test_a_bug_here_is_logged_and_the_request_handled(
     assert "a bug" in caplog.text
 
 
-@pytest.mark.parametrize("then", ["more", "end"])
+@pytest.mark.parametrize("then", ["more", "end", "end of TLS"])
 @pytest.mark.parametrize("is_answered", [False, True])
 def test_what_waits_for_the_end_of_the_turn_is_before_whatever_follows(rig: Rig, then: str, is_answered: bool) -> None:
     request, connection = rig.request(), rig.gateway.running._server.connections[0]
@@ -253,12 +253,23 @@ def test_what_waits_for_the_end_of_the_turn_is_before_whatever_follows(rig: Rig,
             assert rig.gateway.running._server.turn.unsent
         if then == "more":
             connection.data_received(part)
-        elif not connection.eof_received():
+        elif not connection.eof_received() or then == "end of TLS":
             connection.transport.close()
 
     asyncio.run_coroutine_threadsafe(in_one_turn(), rig.gateway.loop).result()
     assert rig.hear().body == b"one"
-    assert then == "end" or rig.hear().body == b"ne"
+    assert then != "more" or rig.hear().body == b"ne"
+
+
+def test_a_gateway_that_stops_answers_what_has_come_in_the_same_turn(rig: Rig) -> None:
+    request, running = rig.request(), rig.gateway.running
+
+    async def stop() -> None:
+        rig.gateway.loop.call_soon(running._server.connections[0].data_received, request)
+        await running.close()
+
+    asyncio.run_coroutine_threadsafe(stop(), rig.gateway.loop).result()
+    assert rig.hear().body == b"one"
 
 
 def test_a_read_that_breaks_its_connection_holds_up_no_other_of_its_turn(
