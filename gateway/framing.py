@@ -2,7 +2,7 @@
 (`gateway.plain`), or go to another process (`gateway.sharing`).
 
 Invariant: `_left` is how many bytes of the last request are still to come, or LOST. It is never a guess: so no body is
-taken for a request.
+taken for a request. What waits for the end of a turn (`gateway.turn`) is counted before any byte behind it.
 """
 
 from __future__ import annotations

@@ -50,6 +50,7 @@ def deliver(rig: Rig, *pieces: bytes) -> list[int]:
         for _ in range(20):
             await asyncio.sleep(0)
         connection.data_received(piece)
+        connection._turn.end()
         return connection._left
 
     return [asyncio.run_coroutine_threadsafe(give(piece), rig.gateway.loop).result(30) for piece in pieces]
@@ -81,6 +82,20 @@ def test_a_long_body_behind_a_head_in_pieces_is_taken_to_its_end(rig: Rig) -> No
     assert deliver(rig, put[:-9], put[-9:] + LARGE[:7])[-1] == len(LARGE) - 7
     assert rig.ask(LARGE[7:] + rig.request(more="Range: bytes=0-9\r\n")).status == 200
     assert rig.hear().body == LARGE[:10] and stored(rig) == LARGE
+
+
+def test_a_body_that_comes_in_the_turn_in_which_its_head_waits_is_no_request(rig: Rig) -> None:
+    connection, inner = connection_of(rig), rig.request(method="DELETE")
+    head = rig.request(more=f"Content-Length: {len(inner)}\r\n")
+
+    async def in_one_turn() -> None:
+        connection.data_received(head)
+        assert connection._unread
+        connection.data_received(inner)
+        assert connection._left == 0
+
+    asyncio.run_coroutine_threadsafe(in_one_turn(), rig.gateway.loop).result(30)
+    assert rig.hear().body == rig.ask(rig.request()).body == b"one"
 
 
 def test_however_requests_are_cut_what_is_expected_is_their_rest(rig: Rig) -> None:
