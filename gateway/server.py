@@ -127,7 +127,7 @@ class _Connection(Framed):
             if not self._answers_at_once(transport, begin, came_at):
                 self._parse_begin(begin)
         except Exception:  # noqa: BLE001  as the loop does for `data_received`: the others of this turn go on
-            _log.exception("unexpected error of a connection")
+            _log.exception("a bug: a request could not be read, so its connection is cut; please report this")
             transport.abort()
 
     def _holds_more(self, body: Coming, data: bytes) -> bool:
