@@ -64,6 +64,19 @@ class Known:
         self._partitions[key] = held
         return held.find(start, end or _LAST, limit)
 
+    def end_of_gaps(
+        self, bucket: BucketId, space: Space, end: bytes, starts: Mapping[int, bytes], wholes: Mapping[int, bytes]
+    ) -> bytes:
+        """The name by which a flat list from these starts has come to something known in each partition; else `end`.
+        It is mostly the same in all, as another list began there."""
+        ends = []
+        for partition, start in starts.items():
+            held = self._partitions.get((bucket, space, partition, FLAT))
+            if held is None or held.whole != wholes[partition]:
+                return end
+            ends.append(held.end_of_gap(start, end))
+        return end if end in ends else max(ends)
+
     def forget(self, bucket: BucketId, space: Space, partition: int, rollup: Rollup) -> None:
         """It has changed."""
         held = self._partitions.pop((bucket, space, partition, rollup), None)

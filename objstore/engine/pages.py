@@ -61,11 +61,7 @@ async def agreed_pages(
     """The pages that a majority of their replicas agrees on; of other partitions, none. Never raises for what a node
     does, nor later than the deadline."""
     memory = memory or Known()
-    found = {
-        p: memory.find(what.bucket, what.space, p, at, what.end, what.limit_of(p), what.rollup)
-        for p, at in starts.items()
-    }
-    known = {partition: page for partition, page in found.items() if page}
+    known = _recalled(memory, what, starts)
     pages = await _by_poll(peers, what, starts, known, memory, still) if still else {}
     if len(pages) == len(starts):
         return pages
@@ -79,6 +75,14 @@ async def agreed_pages(
     return pages
 
 
+def _recalled(memory: Known, what: Range, starts: Starts) -> dict[int, Page]:
+    return {
+        p: page
+        for p, at in starts.items()
+        if (page := memory.find(what.bucket, what.space, p, at, what.end, what.limit_of(p), what.rollup))
+    }
+
+
 async def _by_poll(
     peers: Peers, what: Range, starts: Starts, known: Mapping[int, Page], memory: Known, still: Still
 ) -> dict[int, Page]:
@@ -90,13 +94,16 @@ async def _by_poll(
     pages = {partition: page for partition, page in known.items() if page.whole == wholes.get(partition)}
     begun = {partition: pages.pop(partition) for partition in _short(what, pages)}
     unread = {p: after(begun[p]) if p in begun else at for p, at in starts.items() if p in wholes and p not in pages}
-    if unread:
-        told, late = await _told(peers, what, unread, poll)
-        still.note_slow(late)
-        read = {p: page for p, page in told.items() if page.whole == wholes[p]}
-        memory.add(what.bucket, what.space, what.end, unread, read, what.rollup)
-        pages |= {p: _joined(begun[p], page) if p in begun else page for p, page in read.items()}
-    return pages
+    if not unread:
+        return pages
+    end = memory.end_of_gaps(what.bucket, what.space, what.end, unread, wholes) if what.rollup == FLAT else what.end
+    told, late = await _told(peers, what._replace(end=end), unread, poll)
+    still.note_slow(late)
+    read = {p: page for p, page in told.items() if page.whole == wholes[p]}
+    memory.add(what.bucket, what.space, end, unread, read, what.rollup)
+    closed = {p: starts[p] for p, page in read.items() if end != what.end and not page.more}  # a gap, not the range
+    pages |= {p: page for p, page in _recalled(memory, what, closed).items() if page.whole == wholes[p]}
+    return pages | {p: _joined(begun[p], page) if p in begun else page for p, page in read.items() if p not in closed}
 
 
 async def _told(peers: Peers, what: Range, starts: Starts, poll: Poll) -> tuple[dict[int, Page], list[NodeId]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from typing import Any
 
 import pytest
 
@@ -74,6 +75,36 @@ def test_scattered_lists_and_what_is_read_between_them_fit_together(
                 wanted = {key[:3] if key[2] == delimiter else key for key in keys if key > after}
                 assert sorted(page.keys + page.prefixes) == sorted(wanted)[:8]
                 await asyncio.sleep(0.02)
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_a_list_reads_only_up_to_where_another_began(is_forgotten: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And goes on there, also if that has left the memory meanwhile."""
+    told, read_names = pages._told, set[bytes]()
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, boards=SimBoards()) as sim:
+            lister, writer = sim.engines[:2]
+            await writer.create_bucket("b")
+            keys = [f"{at:02d}" for at in range(60)]
+            await asyncio.gather(*[writer.put_object("b", key, body(b""), 0, {}) for key in keys])
+            await writer.delete_object("b", keys.pop(29))
+            for _ in range(20):
+                await asyncio.sleep(0.1)
+                await lister.list_objects("b", after="29")
+
+            async def noted(*arguments: Any) -> object:
+                found, late = await told(*arguments)
+                read_names.update(*[page.names for page in found.values()])
+                if is_forgotten:
+                    monkeypatch.setattr(Known, "find", lambda *_: None)
+                return found, late
+
+            monkeypatch.setattr(pages, "_told", noted)
+            assert (await lister.list_objects("b")).keys == keys
+            assert max(read_names) == b"29"
 
     run(main, 1)
 
