@@ -50,6 +50,26 @@ def starved_s(pid: int) -> float:
         return 0.0
 
 
+class MachineLoad:
+    """Of all cores, whoever uses them. `counters`: as proc_stat(5)."""
+
+    def __init__(self, counters: Path = Path("/proc/stat")) -> None:
+        self._counters = counters
+        self._worked = self._passed = 0  # ticks
+
+    def is_high(self) -> bool:
+        """They have worked for more than half of the time since the last call; False if nobody knows. Not counted is
+        what runs `nice`: that gives way by itself."""
+        try:
+            with self._counters.open("rb") as lines:
+                user, nice, system, idle, iowait = map(int, lines.readline().split()[1:6])
+        except (OSError, ValueError):
+            return False
+        worked, passed = self._worked, self._passed
+        self._worked, self._passed = user + system, user + nice + system + idle + iowait
+        return 2 * (self._worked - worked) > self._passed - passed
+
+
 def memory_bytes() -> int:
     """Of the machine, or less where a control group around this process says so: a container, a unit of systemd."""
     of_machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")

@@ -120,7 +120,7 @@ async def node(context: Context) -> AsyncIterator[str]:
 async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: LocalDisk) -> str:
     from objstore.adapters import crashes, read_around
     from objstore.adapters.boards import offered
-    from objstore.adapters.process import memory_bytes, starved_s
+    from objstore.adapters.process import MachineLoad, memory_bytes, starved_s
     from objstore.cli.store import CACHED_SHARE, open_store
     from objstore.node.pace import QUICK_S
     from objstore.node.quarantine import DAY_S, Bounds
@@ -152,6 +152,7 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
         quarantine=Bounds(section.quarantine_days * DAY_S, min(section.quarantine, capacity // 20)),
         thresholds=Thresholds(section.nearfull / 100, section.full / 100, section.backfill_full / 100),
         scrub_rate=section.scrub,
+        is_loaded=MachineLoad().is_high,
         quick_s=QUICK_S,
         starved_s=partial(starved_s, os.getpid()),
         partition_bits=context.config.cluster.partition_bits,

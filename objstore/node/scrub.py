@@ -2,10 +2,10 @@
 
 Round after round over the sources (`objstore.node.scrub_sources`): index rows, journal records, fragments. Slowly, and
 behind everything else: at a bounded rate and for a bounded share of the time; and while the node has something to
-commit or answers clients or repair, at a fraction of both, unless the round is late. A round is over in less than
-`CYCLE_S`, whatever rate was set: the rate rises with what there is to read. Between two rounds is a rest, the longer
-the longer a round takes. How far it got is written down now and then (`objstore.node.scrub_place`), so that a node that
-restarts often goes on from there.
+commit or answers clients or repair, or its machine is loaded, at a fraction of both, unless the round is late. A round
+is over in less than `CYCLE_S`, whatever rate was set: the rate rises with what there is to read. Between two rounds is
+a rest, the longer the longer a round takes. How far it got is written down now and then (`objstore.node.scrub_place`),
+so that a node that restarts often goes on from there.
 
 Wall clocks tell only when the next round begins, when a pause ends, and what people are shown.
 """
@@ -61,7 +61,8 @@ class Source(Protocol):
 
 class Scrub:
     """`run` until cancelled. `rate`: bytes per second, as configured. `is_busy`: others have work for the disk.
-    `calls`: of clients and of repair, so far; reads need the processor, which the scrub would take half of."""
+    `calls`: of clients and of repair, so far; reads need the processor, which the scrub would take half of.
+    `is_loaded`: the cores of the machine, since it was last asked; a gateway there may answer all from its memory."""
 
     def __init__(
         self,
@@ -71,6 +72,7 @@ class Scrub:
         rate: int,
         is_busy: Callable[[], bool],
         calls: Callable[[], int] = lambda: 0,
+        is_loaded: Callable[[], bool] = bool,
     ) -> None:
         assert rate > 0
         self._sources = sources
@@ -79,6 +81,7 @@ class Scrub:
         self._configured = rate
         self._is_busy = is_busy
         self._calls = calls
+        self._is_loaded = is_loaded
         self._calls_seen = 0
         self._called_at = float("-inf")
         self._control = ScrubControl()
@@ -216,7 +219,9 @@ class Scrub:
         now = self._clock.monotonic()
         if self._calls_seen != before:
             self._called_at = now
-        return self._is_busy() or now - self._called_at < CALLED_S
+        if self._is_busy() or now - self._called_at < CALLED_S:
+            return True
+        return not (self._place.answers or self._control.rate) and self._is_loaded()  # else that may be its own load
 
     def _is_late(self) -> bool:
         """At this pace the round would take too long."""

@@ -80,6 +80,7 @@ async def open_node(
     quarantine: Bounds | None = None,
     thresholds: Thresholds | None = None,
     scrub_rate: int = 0,
+    is_loaded: Callable[[], bool] = bool,
     quick_s: float = 0.0,
     starved_s: Starved = never_starved,
     on_fatal: Callable[[Fatal], None] = lambda fatal: None,
@@ -87,7 +88,7 @@ async def open_node(
     has_share: Callable[[NodeId], bool] = lambda node: True,
 ) -> NodeService:
     """Start on a data folder: recover, or begin. `raw` must have TABLES. Raises Fatal when the folder is not ours.
-    scrub_rate: bytes per second that are read back to find rot; 0 = none.
+    scrub_rate: bytes per second that are read back to find rot; 0 = none. is_loaded: see `Scrub`.
     quick_s, starved_s: which blocking work is done on the event loop (`objstore.node.pace`).
     newest_map: the encoded cluster map as far as this process knows it, for those who ask; b"" = none.
     has_share: whether that map gives this node a share of the data.
@@ -129,7 +130,7 @@ async def open_node(
     opened.append(parts)
     streams = Streams(parts.fragments, clock, int.from_bytes(random.bytes(6), "big"))
     boot = int.from_bytes(random.bytes(6), "big")
-    scrub = _scrub(parts, Places(disk), clock, scrub_rate) if scrub_rate else None
+    scrub = _scrub(parts, Places(disk), clock, scrub_rate, is_loaded) if scrub_rate else None
     return NodeService(
         parts,
         streams,
@@ -156,15 +157,14 @@ def _mark_lost(disk: Disk, lost: IndexLost) -> None:
         logger.critical("The damage of the index cannot be noted (%s); it will be found again.", error)
 
 
-def _scrub(parts: Parts, places: Places, clock: Clock, rate: int) -> Scrub:
+def _scrub(parts: Parts, places: Places, clock: Clock, rate: int, is_loaded: Callable[[], bool]) -> Scrub:
     sources: list[Source] = [
         IndexRows(parts.kv, TABLES, lambda: parts.space.index().used),
         JournalRecords(parts.records, parts.compactor),
         Fragments(parts.fragments, parts.volumes),
     ]
-    return Scrub(
-        sources, places, clock, rate, lambda: parts.is_busy, lambda: parts.demand.calls + parts.demand.backfill
-    )
+    demand = parts.demand
+    return Scrub(sources, places, clock, rate, lambda: parts.is_busy, lambda: demand.calls + demand.backfill, is_loaded)
 
 
 class NodeReport(NamedTuple):

@@ -102,3 +102,11 @@ def put_into_groups(own: str, limits: dict[str, object], folder: Path, monkeypat
     for name, text in {"own": own, **limits}.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(f"{text}\n")
+
+
+def test_a_machine_is_loaded_by_what_it_did_since_the_last_look(tmp_path: Path) -> None:
+    load = process.MachineLoad(counters := tmp_path / "stat")
+    assert not load.is_high()
+    for ticks, is_high in (("0 0 0 9000 0", False), ("40 0 20 9040 0", True), ("60 40 20 9040 40", False)):
+        counters.write_text(f"cpu  {ticks} 0 0 0 0 0\ncpu0 1 1 1 1 1\n")
+        assert load.is_high() == is_high

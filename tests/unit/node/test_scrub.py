@@ -59,9 +59,11 @@ class Shelf:
 class Bench:
     def __init__(self, shelves: Sequence[Shelf], rate: int = 10_000, disk: SimDisk | None = None) -> None:
         self.disk = disk or SimDisk()
-        self.busy = False
+        self.busy = self.loaded = False
         self.calls = 0
-        self.scrub = Scrub(shelves, Places(self.disk), LoopClock(), rate, lambda: self.busy, lambda: self.calls)
+        self.scrub = Scrub(
+            shelves, Places(self.disk), LoopClock(), rate, lambda: self.busy, lambda: self.calls, lambda: self.loaded
+        )
 
     async def __aenter__(self) -> Scrub:
         self._task = asyncio.create_task(self.scrub.run())
@@ -305,6 +307,24 @@ def test_clients_that_call_are_in_its_way_and_those_that_called_before_are_not()
             assert len(shelf.seen) == 1000
 
     run(main, 15)
+
+
+@pytest.mark.parametrize("wish", [None, ScrubControl(rate=16_000), ScrubControl(start=3)])
+def test_it_spares_a_loaded_machine_unless_an_operator_urges_it(wish: ScrubControl | None) -> None:
+    async def main() -> None:
+        shelf = Shelf(2000)
+        bench = Bench([shelf], 16_000)
+        bench.loaded = True
+        async with bench as scrub:
+            await asyncio.sleep(20)
+            assert 150 <= len(shelf.seen) <= 250
+            shelf.seen.clear()
+            bench.loaded = wish is not None
+            scrub.steer(wish or ScrubControl())
+            await asyncio.sleep(7)
+            assert len(shelf.seen) > 1000
+
+    run(main, 17)
 
 
 def test_a_round_that_somebody_waits_for_takes_twice_as_long_beside_others() -> None:
