@@ -14,10 +14,10 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from itertools import groupby
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -28,6 +28,8 @@ from objstore.bench.model import Measured, Phase
 from objstore.bench.report import aligned, size_text
 from objstore.model.errors import ObjstoreError
 from objstore.model.limits import KIB, MIB
+
+T = TypeVar("T")
 
 WARMUP_S = 1.0
 OURS = ("objstore", "uncached")
@@ -44,6 +46,10 @@ class Row(NamedTuple):
     def name(self) -> str:
         of = f" of {self.objects:,}" if self.objects else ""
         return f"{self.operation} {size_text(self.size)}{of}, {self.connections} at once"
+
+    def phase(self, seconds: float) -> Phase:
+        warmup_s = min(WARMUP_S, seconds) * self.times
+        return Phase(self.operation, self.size, self.connections, seconds * self.times, warmup_s, prepared=self.objects)
 
 
 ROWS = (
@@ -67,8 +73,7 @@ Rounds = Mapping[str, Sequence[Measured]]  # by server
 
 
 async def measure(servers: Sequence[Server], row: Row, seconds: float, rounds: int) -> Rounds:
-    warmup_s = min(WARMUP_S, seconds) * row.times
-    phase = Phase(row.operation, row.size, row.connections, seconds * row.times, warmup_s, prepared=row.objects)
+    phase = row.phase(seconds)
     async with sessions(servers) as opened:
         found = await in_turn([(session, phase) for session in opened], rounds, may_fail=SERVERS.keys() - OURS)
     return {server.endpoint.name: one for server, one in zip(servers, found, strict=True)}
@@ -86,30 +91,37 @@ def table(found: Mapping[str, Rounds]) -> list[str]:
         if rivals and (least_ms := min(cpu_ms[name] for name in rivals)):
             ratios = f"{rate[names[0]] / max(rate[name] for name in rivals):.2f} ({cpu_ms[names[0]] / least_ms:.2f})"
         lines.append([row, *(f"{number(rate[name])} ({number(cpu_ms[name])})" for name in names), ratios])
-    return [*aligned(lines), *_failures(found)]
+    return [*aligned(lines), *failures(found)]
 
 
-def _failures(found: Mapping[str, Rounds]) -> Iterator[str]:
+def failures(found: Mapping[str, Rounds]) -> Iterator[str]:
     for row, servers in found.items():
         for name, rounds in servers.items():
             for problem, count in sum((Counter(one.errors) for one in rounds), Counter[str]()).items():
                 yield f"not counted in {row}: {count:,} times {problem} of {name}"
 
 
-def main(words: Sequence[str] | None = None) -> int:
-    found = parser(__doc__, seconds=3.0)
+def compare(
+    about: str | None,
+    all_rows: Sequence[Row],
+    measure: Callable[[Sequence[Server], Row, float, int], Coroutine[None, None, T]],
+    table: Callable[[Mapping[str, T]], list[str]],
+    words: Sequence[str] | None,
+) -> int:
+    """The command: starts the servers that `words` name, measures each row on them, and prints the table."""
+    found = parser(about, seconds=3.0)
     found.add_argument("--rounds", type=int, default=3, help="of each (default: 3)")
     found.add_argument("--servers", default=",".join(SERVERS), metavar="LIST", help="(default: %(default)s)")
     found.add_argument("--only", default="", metavar="TEXT", help="rows that have this in their name, such as 64MiB")
     arguments = found.parse_args(words)
-    names, rows = arguments.servers.split(","), [row for row in ROWS if arguments.only in row.name]
+    names, rows = arguments.servers.split(","), [row for row in all_rows if arguments.only in row.name]
     if not SERVERS.keys() >= set(names):
         found.error(f"--servers: there are {', '.join(SERVERS)}")
     if not rows:
-        found.error(f"--only: there are {'; '.join(row.name for row in ROWS)}")
+        found.error(f"--only: there are {'; '.join(row.name for row in all_rows)}")
     machine = limits.of_machine() | limits.of_disk()
     steal = limits.Steal()
-    measured: dict[str, Rounds] = {}
+    measured: dict[str, T] = {}
     try:
         for _, alike in groupby(rows, lambda row: (row.size < MIB, row.size > MIB)):
             with ExitStack() as stack:
@@ -125,6 +137,10 @@ def main(words: Sequence[str] | None = None) -> int:
         elif measured:
             print(*table(measured), "", "  ".join(f"{name} {value:,.0f}" for name, value in machine.items()), sep="\n")
     return 0
+
+
+def main(words: Sequence[str] | None = None) -> int:
+    return compare(__doc__, ROWS, measure, table, words)
 
 
 if __name__ == "__main__":

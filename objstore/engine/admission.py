@@ -20,6 +20,7 @@ import asyncio
 from collections import deque
 from typing import Final, NamedTuple
 
+from objstore.engine.stile import Stile
 from objstore.model.errors import QuorumLost
 from objstore.model.limits import KIB, MIB
 
@@ -56,6 +57,7 @@ class Admission:
     def __init__(self) -> None:
         self.waiting = dict.fromkeys(LINES, 0)
         self.lines = {name: Line(name, rules, self.waiting) for name, rules in LINES.items()}
+        self.stile = Stile()
 
     def to_write(self, size: int) -> Ticket:
         """A body of so many bytes."""

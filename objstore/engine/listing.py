@@ -30,6 +30,7 @@ from objstore.wire.messages import RegScan, RegScanned, RegStale
 READS_AT_ONCE = 64  # disputed names read at the same time
 LOST_PAUSE_S = 0.1  # before another look for a majority
 PAGE_MIN = 16  # names asked of one partition at least
+MANY = 300  # names: to merge and show so many holds up others
 FEW = 8  # a partition of which less than this part of a page is left is read with those of which nothing is
 
 
@@ -111,6 +112,8 @@ class BucketScan:
                     await ticket.take(again=self._has_begun)
                     self._has_begun = True
                     await self._fill()
+                    if sum([part.count for part in self._parts]) >= MANY:
+                        await self._peers.admission.stile.cross()
             bound = min([part.start for part in self._parts if not part.finished], default=None)
             for part in self._parts:
                 found.update(part.take(bound))
@@ -165,6 +168,11 @@ class _PartitionScan:
         self._is_among_tombstones = False  # the last page ended with one
         self._names: list[bytes] = []
         self._listings: list[bytes] = []
+
+    @property
+    def count(self) -> int:
+        """Of names that are read and not taken."""
+        return len(self._names)
 
     @property
     def is_dry(self) -> bool:

@@ -49,6 +49,7 @@ BACKOFF_S = 0.004  # mean first pause after a lost race, doubled per loss
 BACKOFF_MAX_S = 0.25
 FEW_WRITES = 16  # see `Convoys`
 WAITING_TIMES = 1  # two convoys take turns: nodes store one while the gateway, which has as much to do, makes the other
+_OBJECT = Space.OBJECT  # for `peek`: a member of an enum is slow to look up
 
 Decide: TypeAlias = Callable[[Value, Ballot, int | None], Decision]
 """(highest value, this round's ballot, ballot time of the operation's first accept) -> Decision"""
@@ -75,6 +76,7 @@ class Registers:
         `room_bytes`: for these copies, and as much for what lists have read, if that is more than they have anyway."""
         self._peers = peers
         self.admission = peers.admission
+        self._stile = peers.admission.stile
         self._clock = clock
         self._random = random
         self._ballots = BallotClock(int.from_bytes(random.bytes(6), "big") | 1)
@@ -96,6 +98,7 @@ class Registers:
 
     def peek(self, key: RegisterKey) -> Value | None:
         """As `read`, where there is nothing to wait for; else None."""
+        self._stile.has_seen_others |= key.space == _OBJECT
         if self._vouching is None:
             return None
         copied = self._vouching.peek(key.pack(), self._peers.topology.tag_of(key))
@@ -122,6 +125,7 @@ class Registers:
         Without `with_data` the result's data may be empty; of an absent register the floor may be missing (INV-11).
         Raises QuorumLost when no majority answers in time.
         """
+        self._stile.has_seen_others |= key.space == _OBJECT
         if self._vouching is not None:
             slow = self._peers.probes.slow()
             avoided = self._spared(key, slow) if slow else ()
@@ -185,6 +189,7 @@ class Registers:
         Raises what `change` raised (at a chosen value), InsufficientStorage when the replicas are full, or
         QuorumLost: then it may or may not have happened. (So it may after an InsufficientStorage that says so.)
         """
+        self._stile.has_seen_others = True
         op = op or self._random.bytes(16)
         if born:
             self._ballots.go_beyond(born)

@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from bench import choices, idle, network, profile, repair, rivals, scale, targets
+from bench import choices, idle, neighbours, network, profile, repair, rivals, scale, targets
 from tests.process.machine import own_network
 
 SHORT = ["--seconds", "1", "--rounds", "1"]
@@ -37,6 +37,14 @@ def test_a_row_is_measured_on_each_server(capsys: pytest.CaptureFixture[str]) ->
     assert rivals.main([*SHORT, "--servers", "objstore,uncached", "--only", "get 1MiB"]) == 0
     head, row, *_ = capsys.readouterr().out.splitlines()
     assert head.split()[-2:] == ["objstore", "uncached"] and row.startswith("get 1MiB") and row.count("(") == 2
+
+
+@pytest.mark.long
+def test_neighbours_are_measured_beside_a_load(capsys: pytest.CaptureFixture[str]) -> None:
+    assert neighbours.main(["--seconds", "2", "--rounds", "1", "--servers", "objstore", "--only", "list"]) == 0
+    _, load, get, put, *_ = capsys.readouterr().out.splitlines()
+    assert load.startswith("beside list") and "GET" in get and "PUT" in put
+    assert float(get.split()[-1]) > 0 and float(put.split()[-1]) > 0
 
 
 @pytest.mark.long

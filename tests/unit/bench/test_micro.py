@@ -35,6 +35,7 @@ def test_every_bench_has_its_parameters_here() -> None:
         "network",
         "profile",
         "servers",
+        "neighbours",
         "rivals",
         "scale",
         "targets",
