@@ -1,6 +1,6 @@
 """How long small requests take beside clients that never pause, on each server.
 
-For each kind of load of `bench.rivals`, a neighbour in a bucket of its own GETs a few objects of 4 KiB, which
+Beside PUTs, GETs and lists of `bench.rivals`, a neighbour in a bucket of its own GETs a few objects of 4 KiB, which
 every server has in memory, and another PUTs such. Each asks 20 times a second, at random moments. A cell has their p50
 and p90 in milliseconds, from when a request was due; medians of the rounds, so of some 60 requests each by default.
 What the load itself got done is shown too: a server that does less of it has more left for others.
