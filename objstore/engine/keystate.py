@@ -235,7 +235,8 @@ def _kept_pieces(before: KeyState, after: KeyState) -> tuple[tuple[int, int], ..
 
 def beside(state: KeyState, result: bytes = b"", *, ids_floor: int = 0) -> Outcome:
     """Write a state whose versions are those that are there: listing and inline data stay."""
-    return Outcome(result, body_with(state), listing_of(state), None, ids_floor=ids_floor, stamped=_stamping(state))
+    data = None if any(map(inline_length, state.versions)) else b""  # what is to be kept takes a round trip
+    return Outcome(result, body_with(state), listing_of(state), data, ids_floor=ids_floor, stamped=_stamping(state))
 
 
 def turned(before: KeyState, after: KeyState, result: bytes = b"") -> Outcome:

@@ -235,6 +235,12 @@ def test_the_last_word_about_a_key_is_a_tombstone() -> None:
     assert state_of(body_with(KeyState((version(ref(1)),)))).versions == (version(ref(1)),)
 
 
+def test_old_data_are_asked_for_only_where_some_version_is_inline() -> None:
+    sharded, inline = version(ref(1)), msgspec.structs.replace(version(), size=3)
+    assert beside(KeyState((sharded,))).data == beside(KeyState()).data == b""
+    assert beside(KeyState((sharded, inline))).data is None
+
+
 def test_attempts_are_listed_once_and_outlive_their_object() -> None:
     first, other = Attempt(b"a" * 16, b"u" * 16), Attempt(b"b" * 16, b"u" * 16)
     state = with_attempt(with_attempt(KeyState(), first), other)
