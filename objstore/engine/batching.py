@@ -1,12 +1,13 @@
-"""What is asked of acceptors in one turn of the loop, with one message to each of them for all reads and one for all
-accepts: a message costs both sides more than what it asks for.
+"""What is asked of acceptors in one turn of the loop, with one message to each of them for all reads, one for all
+prepares and one for all accepts: a message costs both sides more than what it asks for.
 
 Of reads this is the usual course of a `ReadRound` and no other: a majority is asked after the read began, and all of it
 reports one ballot. Whatever else happens (ballots differ, somebody refuses, fails, is late, or is of a release without
 such messages) the read has no result here, and takes a round of its own.
 
-Accepts only travel together. Their rounds hear of each what they would have heard of it alone: what was not simply
-accepted is sent again by itself, as the network might have done.
+Prepares and accepts only travel together. Their rounds hear of each what they would have heard of it alone: what was
+not simply granted is sent again by itself, as the network might have done. But no prepare follows the
+accept of its round: that would refuse it, and the round would take it for a rival.
 """
 
 from __future__ import annotations
@@ -30,12 +31,15 @@ from objstore.wire.messages import (
     RegAccept,
     RegAccepted,
     RegAccepts,
+    RegPrepare,
+    RegPrepares,
     RegRead,
     RegReads,
     RegState,
     RegStates,
     RegTaken,
     Reply,
+    Request,
 )
 
 ACCEPTS_BYTES_MAX: Final = 512 * KIB  # of the values of a batch, unless it is one
@@ -43,13 +47,14 @@ ACCEPTS_BYTES_MAX: Final = 512 * KIB  # of the values of a batch, unless it is o
 
 class Agreed(msgspec.Struct, frozen=True):
     value: Value
-    marks: dict[NodeId, int]  # as of a `ReadRound`
+    marks: dict[NodeId, int]  # as of a `ReadRound`; none where the data were not read
 
 
 class _Read:
-    __slots__ = ("data", "ended", "nodes", "states")
+    __slots__ = ("data", "ended", "nodes", "states", "with_data")
 
-    def __init__(self, nodes: tuple[NodeId, ...], ended: asyncio.Future[Agreed | None]) -> None:
+    def __init__(self, nodes: tuple[NodeId, ...], ended: asyncio.Future[Agreed | None], with_data: bool) -> None:
+        self.with_data = with_data
         self.nodes = nodes
         self.ended = ended
         self.states: dict[NodeId, RegState] = {}
@@ -65,16 +70,18 @@ class _Read:
         if node == self.nodes[0]:
             self.data = bytes(data)
         if len(self.states) == len(self.nodes):
-            self.ended.set_result(_agreed(self.states, self.data))
+            self.ended.set_result(_agreed(self.states, self.data if self.with_data else None))
 
 
-def _agreed(states: dict[NodeId, RegState], data: bytes) -> Agreed | None:
+def _agreed(states: dict[NodeId, RegState], data: bytes | None) -> Agreed | None:
     one, *others = states.values()
     for other in others:
         if other.accepted != one.accepted:
             return None
     if one.accepted == NONE:
         return Agreed(forgotten(max([state.floor for state in states.values()])), {})
+    if data is None:
+        return Agreed(Value(one.listing, one.state, b""), {})
     return Agreed(Value(one.listing, one.state, data), {node: state.mark for node, state in states.items()})
 
 
@@ -98,18 +105,20 @@ class ReadBatches:
         self._patience_s = patience_s
         self._next: _Batch | None = None
 
-    def read(self, target: Target, majority: tuple[NodeId, ...]) -> asyncio.Future[Agreed | None]:
-        """With the data, which the first of `majority` sends."""
+    def read(
+        self, target: Target, majority: tuple[NodeId, ...], *, with_data: bool = True
+    ) -> asyncio.Future[Agreed | None]:
+        """The first of `majority` sends the data."""
         loop, batch = asyncio.get_running_loop(), self._next
         if batch is None or batch.count == REGISTERS_AT_ONCE_MAX:
             batch = self._next = _Batch()
             loop.call_soon(self._begin, batch)
         batch.count += 1
-        read = _Read(majority, loop.create_future())
+        read = _Read(majority, loop.create_future(), with_data)
         key, partition, tag, _ = target
         for node in majority:
             requests, reads = batch.asked.get(node) or batch.asked.setdefault(node, ([], []))
-            requests.append(RegRead(partition, tag, key, node == majority[0], True))
+            requests.append(RegRead(partition, tag, key, with_data and node == majority[0], with_data))
             reads.append(read)
         return read.ended
 
@@ -142,54 +151,72 @@ class ReadBatches:
                 read.hear(node, None, b"")
 
 
-_Accepts = list[tuple[RegAccept, bytes, ToldBy]]
+Asking = Callable[[], bool]  # whether a round still has a use for promises
+_Calls = list[tuple[Request, bytes, ToldBy, Asking]]
 
 
-class AcceptBatches:
+class WriteBatches:
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
-        self._next: defaultdict[NodeId, _Accepts] = defaultdict(list)
+        self._prepares: defaultdict[NodeId, _Calls] = defaultdict(list)
+        self._accepts: defaultdict[NodeId, _Calls] = defaultdict(list)
         self._count = self._bytes = 0
 
-    def send(self, sends: Sequence[Send], told: ToldBy) -> None:
-        """As `Peers.send` of each. They are one step of one round: one accept for several, or no accept."""
-        accept, data = sends[0].request, sends[0].payload
-        if not isinstance(accept, RegAccept):
-            for send in sends:
-                self._peers.send(send.node, send.request, send.payload, told)
+    def send_alone(self, sends: Sequence[Send], told: ToldBy, is_asking: Asking) -> None:
+        """For who is likely to be refused: in a batch he would hear of it only after the sync of the others."""
+        for send in sends:
+            self._peers.send(send.node, send.request, send.payload, told)
+
+    def send(self, sends: Sequence[Send], told: ToldBy, is_asking: Asking) -> None:
+        """As `Peers.send` of each. They are one step of one round: one prepare or accept for several, or neither."""
+        request, data, size = sends[0].request, sends[0].payload, 0
+        if isinstance(request, RegAccept):
+            size = len(request.listing) + len(request.state) + len(data)
+        elif not isinstance(request, RegPrepare):
+            self.send_alone(sends, told, is_asking)
             return
-        size = len(accept.listing) + len(accept.state) + len(data)
         if self._count == REGISTERS_AT_ONCE_MAX or self._bytes + size > ACCEPTS_BYTES_MAX:
             self._leave()
         if not self._count:
             asyncio.get_running_loop().call_soon(self._leave)
         self._count += 1
         self._bytes += size
-        one = accept, data, told
+        one = request, data, told, is_asking
+        batch = self._accepts if isinstance(request, RegAccept) else self._prepares
         for send in sends:
-            self._next[send.node].append(one)
+            batch[send.node].append(one)
 
     def _leave(self) -> None:
-        batch, self._next, self._count, self._bytes = self._next, defaultdict(list), 0, 0
-        for node, many in batch.items():
+        """Prepares first: a round that has asked one more for a promise may have its majority in the same turn."""
+        batches = [*self._prepares.items(), *self._accepts.items()]
+        self._prepares, self._accepts, self._count, self._bytes = defaultdict(list), defaultdict(list), 0, 0
+        for node, many in batches:
             if len(many) == 1:
-                self._peers.send(node, *many[0])
-                continue
-            accepts, datas, _ = zip(*many, strict=True)
-            request = RegAccepts(list(accepts), list(map(len, datas)))
-            self._peers.send(node, request, b"".join(datas), partial(self._told, many))
+                self._peers.send(node, *many[0][:3])
+            else:
+                self._peers.send(node, *_joined(many), partial(self._told, many))
 
-    def _told(self, many: _Accepts, node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
-        if isinstance(reply, RegTaken):
-            accepted = RegAccepted(reply.mark)
-            for one, is_taken in zip(many, reply.taken, strict=True):
-                if is_taken:
-                    one[2](node, accepted, b"")
-                else:
-                    self._peers.send(node, *one)
-        elif isinstance(reply, InvalidRequest | InsufficientStorage):  # it may be of one of them, or of the message
-            for one in many:
-                self._peers.send(node, *one)
-        else:
-            for _, _, told in many:
-                told(node, reply, b"")
+    def _told(self, many: _Calls, node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
+        for (request, data, told, is_asking), its in zip(many, _parted(reply, len(many)), strict=True):
+            if its is not None:
+                told(node, its, b"")
+            elif isinstance(request, RegAccept) or is_asking():
+                self._peers.send(node, request, data, told)
+
+
+def _joined(many: _Calls) -> tuple[Request, bytes]:
+    requests, datas, _, _ = zip(*many, strict=True)
+    if isinstance(requests[0], RegPrepare):
+        return RegPrepares(list(requests)), b""
+    return RegAccepts(list(requests), list(map(len, datas))), b"".join(datas)
+
+
+def _parted(reply: Reply | ObjstoreError, count: int) -> Sequence[Reply | ObjstoreError | None]:
+    """None: that one has to be asked alone."""
+    if isinstance(reply, RegTaken):
+        accepted = RegAccepted(reply.mark)
+        return [accepted if is_taken else None for is_taken in reply.taken]
+    if isinstance(reply, RegStates):
+        return reply.states
+    may_be_of_one = isinstance(reply, InvalidRequest | InsufficientStorage)  # or of the kind of message
+    return [None if may_be_of_one else reply] * count

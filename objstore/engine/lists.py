@@ -21,6 +21,7 @@ from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, 
 from objstore.register.scan import FLAT, Rollup
 
 FEW = 16  # keys taken beyond those that are missing, as some may be hidden
+LONG_BYTES = 16 * limits.KIB  # of states: to show so many versions holds up others
 _END = "end"  # in a marker: no version of the key follows
 
 
@@ -78,7 +79,7 @@ class Lists:
             marker = _marker(last[1], page.entries[-1]) if last[1] else ""
             return VersionPage(page.entries, page.prefixes, limit > 0, last[0].decode(), marker)
 
-        while batch := await self._batch(scan, bucket, rollup):
+        while batch := await self._batch(scan, bucket, rollup, limit - len(page.entries) - len(page.prefixes)):
             for name, versions in batch:
                 if versions is None:
                     if len(page.entries) + len(page.prefixes) >= limit:
@@ -94,19 +95,23 @@ class Lists:
         return page
 
     async def _batch(
-        self, scan: BucketScan, bucket: BucketId, rollup: Rollup
+        self, scan: BucketScan, bucket: BucketId, rollup: Rollup, room: int
     ) -> list[tuple[bytes, list[VersionEntry] | None]]:
-        """The next keys with their versions, and common prefixes (None); [] at the end."""
+        """The next keys with their versions, and common prefixes (None); [] at the end. No more than it takes to
+        overfill `room` entries: each key may have a thousand."""
         found: dict[bytes, list[VersionEntry] | None] = {}
-        while len(found) < READS_AT_ONCE and (pair := await scan.next()) is not None:
+        while room >= 0 and len(found) < READS_AT_ONCE and (pair := await scan.next()) is not None:
             name, listing = pair
             if common := rollup.prefix_of(name):
-                found[common] = None
+                found[common], room = None, room - 1
                 scan.skip_to(after_prefix(common))
             else:
-                found[name] = _only_version(name, decode(listing, ListEntry))
+                entry = decode(listing, ListEntry)
+                found[name], room = _only_version(name, entry), room - entry.versions
         unread = [name for name, versions in found.items() if versions == []]
         bodies = await bodies_of(self._registers, [RegisterKey(bucket, Space.OBJECT, name) for name in unread])
+        if sum(map(len, bodies)) >= LONG_BYTES:
+            await self._registers.admission.stile.cross()
         found.update((name, _versions(name.decode(), body)) for name, body in zip(unread, bodies, strict=True))
         return list(found.items())
 

@@ -14,7 +14,7 @@ READS_AT_ONCE = 64
 
 async def bodies_of(registers: Registers, keys: Sequence[RegisterKey], *, with_data: bool = False) -> list[bytes]:
     """Each as `Registers.read` finds it, b"" where there is none; they are not of one moment. `with_data` also has them
-    share messages, and kept for the next time."""
+    kept for the next time."""
     bodies: list[bytes] = []
     if not keys:
         return bodies
@@ -23,10 +23,6 @@ async def bodies_of(registers: Registers, keys: Sequence[RegisterKey], *, with_d
             if at:
                 await asyncio.sleep(0)  # those that are known take no waiting, and may be 10,000
             await ticket.take(again=True)
-            some = keys[at : at + READS_AT_ONCE]
-            known = [registers.peek(key) for key in some]  # a task for each would cost more than all the rest
-            unknown = [key for key, value in zip(some, known, strict=True) if value is None]
-            read = iter(await asyncio.gather(*[registers.read(key, with_data=with_data) for key in unknown]))
-            bodies += [body_of(next(read) if value is None else value) for value in known]
+            bodies += map(body_of, await registers.read_all(keys[at : at + READS_AT_ONCE], with_data=with_data))
             ticket.note_progress()
     return bodies

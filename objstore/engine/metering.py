@@ -48,7 +48,7 @@ class Metered:
         self._registers = registers
         self._quotas = quotas
         self.read, self.is_absent, self.id_ms = registers.read, registers.is_absent, registers.id_ms
-        self.scan, self.scan_all = registers.scan, registers.scan_all
+        self.scan, self.scan_all, self.read_all = registers.scan, registers.scan_all, registers.read_all
         self.peek, self.recall, self.admission = registers.peek, registers.recall, registers.admission
 
     def change(

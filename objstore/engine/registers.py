@@ -9,19 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from math import inf
 from typing import TypeAlias
 
 from objstore.engine.alarms import Alarms
-from objstore.engine.batching import AcceptBatches, ReadBatches
+from objstore.engine.batching import ReadBatches, WriteBatches
 from objstore.engine.convoys import Convoys
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
 from objstore.engine.peers import Peers
 from objstore.engine.reserving import Reservations
 from objstore.engine.running import Machine, Running
+from objstore.engine.shared_reads import SharedReads
 from objstore.engine.still import Still
 from objstore.engine.turns import TURN_S, Turns
 from objstore.engine.vouching import Vouching
@@ -88,7 +89,8 @@ class Registers:
         patience_s = partial(self._patience_s, ReadRound)
         self._vouching = Vouching(peers, patience_s, boards, room_bytes) if copying else None
         self._batches = ReadBatches(peers, patience_s)
-        self._accepts = AcceptBatches(peers)
+        self._shared = SharedReads(self._batches, self.still, self._vouching, self._quickest)
+        self._writes = WriteBatches(peers)
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
         self._convoys = Convoys(FEW_WRITES, WAITING_TIMES, starved_s)
@@ -135,18 +137,9 @@ class Registers:
             if self.is_absent(key):
                 return ABSENT
         began = self._clock.monotonic()
-        if self._vouching is not None and with_data:
-            if (told := await self._read_of_one(key)) is not None:
-                self._took(ReadRound, began)
-                return told
-            target = self._target(key)
-            majority, _ = majority_first(target.sets, self._quick(target), self._ballots.proposer)
-            agreed = await self._batches.read(target, majority)
-            if agreed is not None:
-                self._took(ReadRound, began)
-                if agreed.marks:
-                    self._vouching.keep(target.key, target.tag, agreed.value, agreed.marks)
-                return agreed.value
+        if self._vouching is not None and with_data and (told := await self._shared.one(key, self._target(key))):
+            self._took(ReadRound, began)
+            return told
         deadline = began + limits.OPERATION_TIMEOUT_S
         attempt = 0
         while True:
@@ -159,20 +152,19 @@ class Registers:
             attempt += 1
             await self._pause(outcome, attempt, deadline, key, topology)
 
-    async def _read_of_one(self, key: RegisterKey) -> Value | None:
-        """Of a majority that is known to hold the same (INV-32)."""
-        if self.still is None or self._vouching is None or key.space != Space.OBJECT:
-            return None
-        target = self._target(key)
-        alike = self.still.of_register(key, target.partition)
-        if alike is None or alike.teller in self._batches.late:
-            return None
-        told = await self._batches.read(target, (alike.teller,))
-        if told is None or not self.still.holds_for(alike, target.key):
-            return None
-        if told.marks:
-            self._vouching.keep_unchanged(target.key, target.tag, told.value, alike.marks)
-        return told.value
+    async def read_all(self, keys: Sequence[RegisterKey], *, with_data: bool = False) -> list[Value]:
+        """As `read` of each, at the same time; they are not of one moment."""
+        found: dict[RegisterKey, Value | None] = dict.fromkeys(keys)
+        if self._vouching is not None:
+            tag_of = self._peers.topology.tag_of
+            found = {key: self._vouching.peek(key.pack(), tag_of(key)) for key in keys}
+        unknown = {key: self._target(key) for key, value in found.items() if not value and not self.recall(key)}
+        if unknown:
+            began = self._clock.monotonic()
+            found.update(zip(unknown, await self._shared.many(unknown, with_data=with_data), strict=True))
+            self._took(ReadRound, began)
+        alone = iter(await asyncio.gather(*[self.read(key, with_data=with_data) for key in keys if not found[key]]))
+        return [found[key] or next(alone) for key in keys]
 
     async def settle(self, key: RegisterKey) -> None:
         """Write again what is there, under a ballot above all others. Raises QuorumLost when no majority answers."""
@@ -310,7 +302,7 @@ class Registers:
             machine = WriteRound(
                 target, ballot, decision, first=first, preferred=up, marked=copying, asker=self._ballots.proposer
             )
-            outcome = await self._run(machine, deadline)
+            outcome = await self._run(machine, deadline, is_retry=attempt > 0)
             if machine.accept_sent and first_accept is None:
                 first_accept = ballot.time
             if isinstance(outcome, Done):
@@ -426,6 +418,9 @@ class Registers:
         up = self._preferred(target.sets, self._peers.probes.behind())
         return tuple([is_up and node not in late for is_up, node in zip(up, nodes, strict=True)]) if late else up
 
+    def _quickest(self, target: Target) -> tuple[NodeId, ...]:
+        return majority_first(target.sets, self._quick(target), self._ballots.proposer)[0]
+
     def _target(self, key: RegisterKey) -> Target:
         topology = self._peers.topology
         partition = topology.partition_of_register(key)
@@ -468,10 +463,11 @@ class Registers:
     def _note_end(self) -> None:
         self.ended_at = self._clock.monotonic()
 
-    async def _run(self, machine: Machine, deadline: float) -> Done | Retry:
+    async def _run(self, machine: Machine, deadline: float, *, is_retry: bool = False) -> Done | Retry:
         """Drive one round to its outcome. Of answers that come later only the marks of accepts count."""
         began, kind = self._clock.monotonic(), type(machine)
-        running = Running(machine, self._accepts.send, self._keep_also, self._alarms, self._note_end)
+        send = self._writes.send_alone if is_retry else self._writes.send
+        running = Running(machine, send, self._keep_also, self._alarms, self._note_end)
         running.begin(self._patience_s(kind), deadline - began)
         try:
             await running.finished

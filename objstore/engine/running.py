@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from objstore.engine.alarms import Alarms
+from objstore.engine.batching import Asking
 from objstore.engine.peers import ToldBy
 from objstore.model.errors import InsufficientStorage, ObjstoreError
 from objstore.model.ids import NodeId
@@ -14,7 +15,7 @@ from objstore.register.proposer import ReadRound, Send, ShortWrite, WriteRound
 from objstore.wire.messages import RegAccepted, Reply
 
 Machine: TypeAlias = ReadRound | WriteRound | ShortWrite
-Sender: TypeAlias = Callable[[Sequence[Send], ToldBy], None]
+Sender: TypeAlias = Callable[[Sequence[Send], ToldBy, Asking], None]
 Keeper: TypeAlias = Callable[[Machine, NodeId, int], None]
 
 
@@ -53,9 +54,12 @@ class Running:
 
     def _advance(self, sends: Sequence[Send]) -> None:
         if sends:
-            self._send(sends, self._told)
+            self._send(sends, self._told, self._is_asking)
         if self._machine.outcome is not None:
             self._end()
+
+    def _is_asking(self) -> bool:
+        return isinstance(self._machine, WriteRound) and not self._machine.accept_sent and not self.finished.done()
 
     def _told(self, node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
         if self.finished.done():

@@ -96,7 +96,10 @@ class Still:
 
     def _are_unchanged(self, marks: Mapping[NodeId, int], slot: int) -> bool:
         boards = self._boards.living()
-        return all([node in boards and is_unchanged(boards[node], slot, mark) for node, mark in marks.items()])
+        for node, mark in marks.items():
+            if node not in boards or not is_unchanged(boards[node], slot, mark):
+                return False
+        return True
 
     def _last(self, bucket: BucketId, space: Space, worth: int) -> Poll | None:
         """If it may still be trusted. Begins the next one when that is due."""

@@ -149,7 +149,7 @@ class UnionRegisters:
         self._client = client
         self._prefix = prefix
         self._migration = migration
-        self.read, self.peek, self.admission = registers.read, registers.peek, registers.admission
+        self.read_all, self.admission = registers.read_all, registers.admission
 
     def scan(
         self,

@@ -11,12 +11,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from objstore.model.records import register_of
 from objstore.node import register_rows as rows
 from objstore.node.journal_format import encode_promise, encode_value, value_length
 from objstore.node.register_rows import Held
 from objstore.node.spots import Pointing
 from objstore.ports import Write
 from objstore.register.acceptor import EMPTY, NONE
+from objstore.register.forgetting import tombstone
 from objstore.register.scan import hash_of
 
 _WHOLE: Final = struct.Struct(">QQ")  # count, digest
@@ -116,6 +118,17 @@ def stored(steps: Sequence[Step], told: Sequence[bytes]) -> tuple[list[Write], l
             pointing.append((table, key, row or b"", own))
         writes += made
     return writes, pointing, records, is_light
+
+
+def is_dead(held: Held, floor: bytes) -> bool:
+    """Nobody could tell it from a register that is absent below that floor: nothing accepted, or a tombstone."""
+    if held.listing or held.data or held.unread:
+        return False
+    try:
+        dead = tombstone(held.acceptor.accepted, register_of(held.state))
+    except msgspec.DecodeError:
+        return False
+    return dead is not None and dead.floor <= floor
 
 
 def _length(key: bytes, held: Held) -> int:

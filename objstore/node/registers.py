@@ -17,11 +17,10 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import accumulate, islice
 
-import msgspec
 from msgspec.structs import replace
 
 from objstore.model.errors import InvalidRequest, ObjstoreError
-from objstore.model.records import register_of
+from objstore.model.limits import SCAN_BYTES_MAX
 from objstore.node import register_rows as rows
 from objstore.node.absent import AbsentRegisters
 from objstore.node.changed import KEPT, Changed
@@ -30,7 +29,7 @@ from objstore.node.fences import Fences
 from objstore.node.journal_format import encode_drop, encode_forget
 from objstore.node.names import Names
 from objstore.node.recent import Recent
-from objstore.node.register_changes import Step, Totals, stored
+from objstore.node.register_changes import Step, Totals, is_dead, stored
 from objstore.node.register_pages import blank_ones, look_at, pull_page
 from objstore.node.register_requests import accepts_in, check_value, checked_ballot, values_in
 from objstore.node.register_rows import NOTHING, Held
@@ -38,7 +37,6 @@ from objstore.node.space import Space
 from objstore.ports import KV, Buffer, Later
 from objstore.register import acceptor
 from objstore.register.acceptor import NONE
-from objstore.register.forgetting import tombstone
 from objstore.wire.messages import (
     Ok,
     RegAccept,
@@ -56,6 +54,7 @@ from objstore.wire.messages import (
     RegLeft,
     RegLook,
     RegPrepare,
+    RegPrepares,
     RegPull,
     RegRead,
     RegRefused,
@@ -63,6 +62,7 @@ from objstore.wire.messages import (
     RegShed,
     RegStale,
     RegState,
+    RegStates,
     RegTaken,
     Reply,
 )
@@ -153,23 +153,47 @@ class RegisterStore:
         return RegChanged(since(request.mark)), b""
 
     def prepare(self, request: RegPrepare, payload: Buffer) -> _Answer | Later:
-        if request.tag < self._fence(request.partition):
-            return self._stale(request.partition), b""
-        place = rows.place_of(request.partition, request.key)
-        held, floor = self._current(request.partition, place), self._absent.floor(request.partition)
-        before = self._absent.state(request.partition, held.acceptor)
+        step = self._promising(request)
+        if not isinstance(step, Step):
+            return step, b""
+        if self._raises_fence(request):
+            self._raise_fence([request.partition], request.tag)
+        done, held = self._put([step]), step.before
+        if request.with_data and held.unread:  # so no other value is queued
+            held = self._durable(step.place, with_data=True)
+        report = self._report(request.partition, held, full=not self._space.has_room_for_register())
+        return Later(done, (report, held.data if request.with_data else b""))
+
+    def prepare_many(self, request: RegPrepares, payload: Buffer) -> _Answer | Later:
+        """Each register once. None raises a fence: that would be durable ahead of promises that it did not refuse."""
+        steps: dict[bytes, Step] = {}
+        states: list[RegState | None] = [None] * len(request.prepares)
+        size, full = 0, not self._space.has_room_for_register()
+        for at, one in enumerate(request.prepares):
+            if size >= SCAN_BYTES_MAX or one.with_data or self._raises_fence(one):
+                continue
+            step = self._promising(one)
+            if isinstance(step, Step) and steps.setdefault(step.place, step) is step:
+                size += len(step.before.listing) + len(step.before.state)
+                states[at] = self._report(one.partition, step.before, full=full)
+        answer = RegStates(states, [0] * len(states)), b""
+        return Later(self._put(list(steps.values())), answer) if steps else answer
+
+    def _raises_fence(self, request: RegPrepare) -> bool:
+        return acceptor.is_joint(request.tag) and request.tag > self._fence(request.partition)
+
+    def _promising(self, request: RegPrepare) -> Step | RegStale | RegRefused:
+        """What is to be stored, or why not."""
+        partition = request.partition
+        if request.tag < self._fence(partition):
+            return self._stale(partition)
+        place = rows.place_of(partition, request.key)
+        held, floor = self._current(partition, place), self._absent.floor(partition)
+        before = self._absent.state(partition, held.acceptor)
         state, granted = acceptor.prepare(before, checked_ballot(request.ballot), floor)
         if not granted:
-            return RegRefused(acceptor.refusal(before, floor)), b""
-        if acceptor.is_joint(request.tag) and request.tag > self._fence(request.partition):
-            self._raise_fence([request.partition], request.tag)
-        done = self._put([Step(request.partition, request.tag, place, held, replace(held, acceptor=state))])
-        if request.with_data and held.unread:  # so no other value is queued
-            held = self._durable(place, with_data=True)
-        report = self._report(request.partition, held)
-        if not self._space.has_room_for_register():
-            report = replace(report, full=True)
-        return Later(done, (report, held.data if request.with_data else b""))
+            return RegRefused(acceptor.refusal(before, floor))
+        return Step(partition, request.tag, place, held, replace(held, acceptor=state))
 
     def accept(self, request: RegAccept, payload: Buffer) -> _Answer | Later:
         step = self._accepting(request, bytes(payload))
@@ -300,7 +324,7 @@ class RegisterStore:
             place = rows.place_of(partition, key)
             held = self._current(partition, place)
             ballot = request.ballots[16 * index : 16 * index + 16]
-            if held != NOTHING and acceptor.may_forget(held.acceptor, ballot, floor) and _is_dead(held, floor):
+            if held != NOTHING and acceptor.may_forget(held.acceptor, ballot, floor) and is_dead(held, floor):
                 gone[place] = Step(partition, request.tag, place, held, replace(NOTHING))  # each its own: `_settled`
         if gone:
             written = [place[2:] for place, step in gone.items() if step.before.acceptor.accepted != NONE]
@@ -420,10 +444,10 @@ class RegisterStore:
     def _stale(self, partition: int) -> RegStale:
         return RegStale(self._fence(partition))
 
-    def _report(self, partition: int, held: Held, mark: int = 0) -> RegState:
+    def _report(self, partition: int, held: Held, mark: int = 0, *, full: bool = False) -> RegState:
         if held.acceptor.accepted == NONE:
-            return RegState(NONE, b"", b"", self._absent.floor(partition))
-        return RegState(held.acceptor.accepted, held.listing, held.state, mark=mark)
+            return RegState(NONE, b"", b"", self._absent.floor(partition), full)
+        return RegState(held.acceptor.accepted, held.listing, held.state, full=full, mark=mark)
 
     def _durable(self, place: bytes, *, with_data: bool) -> Held:
         """Without `with_data` its data may be missing."""
@@ -467,14 +491,3 @@ class RegisterStore:
             if error is None:
                 self._recent.keep(step.place, step.after)
                 self.totals.add(step)
-
-
-def _is_dead(held: Held, floor: bytes) -> bool:
-    """Nobody could tell it from a register that is absent below that floor: nothing accepted, or a tombstone."""
-    if held.listing or held.data or held.unread:
-        return False
-    try:
-        dead = tombstone(held.acceptor.accepted, register_of(held.state))
-    except msgspec.DecodeError:
-        return False
-    return dead is not None and dead.floor <= floor

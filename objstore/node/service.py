@@ -263,6 +263,7 @@ class NodeService:
             msg.RegRead: registers.read,
             msg.RegReads: partial(read_many, registers.read),
             msg.RegPrepare: registers.prepare,
+            msg.RegPrepares: registers.prepare_many,
             msg.RegAccept: registers.accept,
             msg.RegAccepts: registers.accept_many,
             msg.RegReserve: registers.reserve,

@@ -71,6 +71,7 @@ from objstore.wire.registers import (
     RegPaged,
     RegPages,
     RegPrepare,
+    RegPrepares,
     RegPull,
     RegPulled,
     RegRead,
@@ -149,6 +150,7 @@ __all__ = [
     "RegPaged",
     "RegPages",
     "RegPrepare",
+    "RegPrepares",
     "RegPull",
     "RegPulled",
     "RegRead",
@@ -278,7 +280,9 @@ encode_message = msgspec.msgpack.Encoder().encode
 decode_request = _request_decoder.decode  # raises msgspec.ValidationError / DecodeError
 
 _SEALED = frozenset((FragPut, FragRead, FragWrite))
-_OF_CLIENTS = frozenset((RegRead, RegReads, RegChanges, RegPrepare, RegAccept, RegAccepts, FragRead, FragPut, FragOpen))
+_OF_CLIENTS = frozenset(
+    (RegRead, RegReads, RegChanges, RegPrepare, RegPrepares, RegAccept, RegAccepts, FragRead, FragPut, FragOpen)
+)
 
 
 def is_sealed(request: Request) -> bool:

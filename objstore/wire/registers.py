@@ -36,6 +36,12 @@ class RegPrepare(Message, frozen=True):
     with_data: bool = False
 
 
+class RegPrepares(Message, frozen=True):
+    """Several at once. Answered by RegStates, without data, of those that were granted."""
+
+    prepares: Annotated[list[RegPrepare], Meta(max_length=limits.REGISTERS_AT_ONCE_MAX)]
+
+
 class RegReserve(Message, frozen=True):
     """A promise of all absent registers of the partition (INV-27), to refuse ballots below this one. Answered as the
     RegPrepare of one of them."""
@@ -79,7 +85,8 @@ class RegState(Message, frozen=True):
 
 
 class RegStates(Message, frozen=True):
-    """Answer to RegReads, in their order; None: this one has to be asked alone. The payload is their data in a row."""
+    """Answer to RegReads and RegPrepares, in their order; None: this one has to be asked alone. The payload is their
+    data in a row."""
 
     states: list[RegState | None]
     data_lengths: list[Count]
@@ -370,6 +377,7 @@ RegisterRequest: TypeAlias = (
     RegRead
     | RegReads
     | RegPrepare
+    | RegPrepares
     | RegReserve
     | RegAccept
     | RegAccepts

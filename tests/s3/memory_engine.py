@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 import os
 import random
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import cast
 
 from objstore.adapters.clock import SystemClock
@@ -82,6 +82,9 @@ class MemoryRegisters:
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         await asyncio.sleep(0)
         return self.values.get(key, ABSENT)
+
+    async def read_all(self, keys: Sequence[RegisterKey], *, with_data: bool = False) -> list[Value]:
+        return [self.peek(key) or await self.read(key) for key in keys]
 
     async def change(
         self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None

@@ -105,9 +105,17 @@ CANARIES = (
         limit=1,
     ),
     Canary(
+        "promises before the disk",
+        REGISTERS,
+        (Edit("Later(self._put(list(steps.values())), answer)", "(self._put(list(steps.values())), answer)[1]"),),
+        "pytest tests/unit/node/test_accepts.py",
+        "INV-2: prepares that came together are granted before they are durable",
+        limit=1,
+    ),
+    Canary(
         "one register twice in a message",
         REGISTERS,
-        (Edit("steps.setdefault(step.place, step) is step", "steps.setdefault(step.place, step) is not None"),),
+        (Edit("steps.setdefault(step.place, step) is step)", "steps.setdefault(step.place, step) is not None)"),),
         "pytest tests/unit/node/test_accepts.py",
         "INV-2: the second of two values for one register is told as accepted, and not stored",
         limit=1,

@@ -334,8 +334,8 @@ CANARIES = (
     ),
     Canary(
         "one who has changed since",
-        "objstore.engine.registers",
-        (Edit(" or not self.still.holds_for(alike, target.key)", ""),),
+        "objstore.engine.shared_reads",
+        (Edit(" and self._still.holds_for(alike, target.key)", ""),),
         "pytest tests/unit/engine/test_still.py",
         "INV-32: a read shows what one acceptor alone has accepted",
         limit=1,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextvars import ContextVar
 from random import Random
 
@@ -60,6 +60,9 @@ class DistantRegisters:
 
     def is_absent(self, key: RegisterKey) -> bool:
         return False
+
+    async def read_all(self, keys: Sequence[RegisterKey], *, with_data: bool = False) -> list[Value]:
+        return await asyncio.gather(*[self.read(key, with_data=with_data) for key in keys])
 
     async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value:
         await self._call()

@@ -1,5 +1,5 @@
-"""Reads and accepts that begin together share their messages. A read has a result only where a whole majority agrees;
-of an accept its round hears what it would have heard of it alone."""
+"""Reads and writes that begin together share their messages. A read has a result only where a whole majority agrees;
+of a prepare or an accept its round hears what it would have heard of it alone."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import cast
-from unittest.mock import Mock
+from unittest.mock import Mock, call
 
 import pytest
 
-from objstore.engine.batching import ACCEPTS_BYTES_MAX, AcceptBatches, Agreed, ReadBatches
+from objstore.engine.batching import ACCEPTS_BYTES_MAX, Agreed, ReadBatches, WriteBatches
+from objstore.engine.moving import object_key
 from objstore.engine.peers import Peers
+from objstore.engine.running import Running
 from objstore.model.clock import Ballot
 from objstore.model.errors import InsufficientStorage, InvalidRequest, ObjstoreError, Unreachable
 from objstore.model.ids import NodeId
@@ -21,16 +23,20 @@ from objstore.model.records import Value
 from objstore.node.register_pages import read_many
 from objstore.node.register_requests import accepts_in
 from objstore.register.acceptor import NONE
-from objstore.register.proposer import Send, Target, forgotten
+from objstore.register.change import Decision
+from objstore.register.proposer import Send, Target, WriteRound, forgotten
 from objstore.wire.messages import (
     RegAccept,
     RegAccepted,
     RegAccepts,
+    RegPrepare,
+    RegPrepares,
     RegRead,
     RegReads,
     RegRefused,
     RegStale,
     RegState,
+    RegStates,
     RegTaken,
     Reply,
     Request,
@@ -147,6 +153,26 @@ def test_a_node_that_hangs_holds_up_one_read_and_not_those_after_it(hanging: int
     run(main, 1)
 
 
+@pytest.mark.parametrize("hanging", range(6))
+def test_of_many_registers_each_is_read_as_it_would_be_alone(hanging: int) -> None:
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, repairer_count=1) as cluster:
+            one, two = cluster.engines[:2]
+            await one.create_bucket("b")
+            for name in "abcdefgh":
+                await put(two if name in "ce" else one, "b", name, name.encode())
+            await put(one, "b", "c", b"C")  # the other has a copy of what it was
+            bucket = await two.get_bucket("b")
+            cluster.pause(cluster.machines[hanging])
+            found = await two.registers.read_all(
+                [object_key(bucket.id, b"%c" % c) for c in b"abcd-efghac"], with_data=True
+            )
+            cluster.resume(cluster.machines[hanging])
+            assert b"".join(value.data or b"-" for value in found) == b"abCd-efghaC"
+
+    run(main, 1)
+
+
 class Takers:
     """As `Peers`. Each accepts all but b"refused", under the mark 7; or fails with `failure` what comes together."""
 
@@ -154,7 +180,7 @@ class Takers:
         self.failure = failure
         self.messages: list[tuple[NodeId, list[bytes]]] = []
         self.heard: dict[tuple[NodeId, bytes], Reply | ObjstoreError] = {}
-        self.batches = AcceptBatches(cast(Peers, self))
+        self.batches = WriteBatches(cast(Peers, self))
 
     def send(self, node: NodeId, request: Request, payload: bytes, told: Callable[..., None]) -> None:
         reply: Reply | ObjstoreError
@@ -174,7 +200,7 @@ class Takers:
             self.heard[node, key] = reply
 
         request = RegAccept(3, 4, key, OLD, b"l", b"s")
-        self.batches.send([Send(node, request, key.ljust(size, b"\0")) for node in nodes], told)
+        self.batches.send([Send(node, request, key.ljust(size, b"\0")) for node in nodes], told, lambda: False)
 
 
 @pytest.mark.parametrize("failure", [None, InvalidRequest("not known"), InsufficientStorage("full")])
@@ -189,6 +215,47 @@ def test_a_round_hears_what_it_would_have_heard_alone(failure: ObjstoreError | N
         assert len(takers.messages) == (5 if failure else 3)
         assert takers.heard.pop((A, b"refused")) == RegRefused(NEW)
         assert takers.heard == dict.fromkeys([(A, b"one"), (A, b"three"), (B, b"three")], RegAccepted(7))
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_prepares_leave_together_and_before_accepts(is_known: bool) -> None:
+    async def main() -> None:
+        peers, rounds = Mock(), [Mock(), Mock(), Mock()]
+        accept, prepares = RegAccept(3, 4, b"a", NEW, b"", b""), [RegPrepare(3, 4, key, NEW) for key in (b"b", b"c")]
+        batches = WriteBatches(peers)
+        for send, told in zip([Send(A, accept), *[Send(A, one) for one in prepares]], rounds, strict=True):
+            batches.send([send], told, lambda: True)
+        await asyncio.sleep(1)
+        sent, state = peers.send.call_args_list, RegState(OLD, b"l", b"s")
+        assert [one.args[1] for one in sent] == [RegPrepares(prepares), accept]
+        sent[0].args[3](A, RegStates([state, None], [0, 0]) if is_known else InvalidRequest("not known"), b"")
+        alone = [call(A, prepare, b"", told) for prepare, told in zip(prepares, rounds[1:], strict=True)]
+        assert sent[2:] == (alone[1:] if is_known else alone)
+        assert [told.call_args for told in rounds] == [None, call(A, state, b"") if is_known else None, None]
+
+    run(main, 1)
+
+
+def test_a_prepare_is_not_sent_again_once_its_round_has_gone_on_or_ended() -> None:
+    async def main() -> None:
+        peers, rounds, third = Mock(), dict[bytes, Running](), NodeId("C")
+        batches, absent = WriteBatches(peers), RegState(NONE, b"", b"")
+        for key in (b"accepting", b"given up", b"asking"):
+            target = Target(key, 3, 4, ((A, B, third),))
+            machine = WriteRound(target, Ballot(2, 1), lambda _: Decision(Value(b"l", b"s", b"")), first=True)
+            rounds[key] = Running(machine, batches.send, Mock(), Mock(), Mock())
+            rounds[key].begin(1.0, 60.0)
+        rounds[b"accepting"].wake(asyncio.get_running_loop().time())  # so it asks the third too
+        await asyncio.sleep(1)
+        told = {one.args[0]: partial(one.args[3], one.args[0]) for one in peers.send.call_args_list}
+        told[A](RegStates([absent] * 3, [0] * 3), b"")
+        told[third](absent, b"")
+        rounds[b"given up"].finished.cancel()
+        peers.send.reset_mock()
+        told[B](InvalidRequest("not known"), b"")
+        assert [one.args[1].key for one in peers.send.call_args_list] == [b"asking"]
 
     run(main, 1)
 

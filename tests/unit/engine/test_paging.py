@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import itertools
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from objstore.engine import listing, lists
 from objstore.engine.engine import Engine
+from objstore.engine.many import bodies_of
 from objstore.engine.pages import Range, Starts, agreed_pages
 from objstore.engine.peers import Peers
 from objstore.engine.types import VersionEntry
@@ -155,3 +158,23 @@ def test_a_marker_leads_to_the_rest_whatever_was_deleted_of_the_versions_before(
     versions = [VersionEntry("k", id, False, False, 0, "", 3 if id == "null" else int(id[:12], 16), "") for id in ids]
     kept = [version for at, version in enumerate(versions) if at > place or at not in deleted]
     assert lists._older(kept, lists._marker(versions, versions[place])) == versions[place + 1 :]
+
+
+@pytest.mark.parametrize(("limit", "keys"), [(1, 1), (3, 2), (7, 3), (15, 5)])
+def test_a_page_of_versions_reads_no_more_keys_than_it_needs(
+    limit: int, keys: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lists, "bodies_of", reads := Mock(wraps=bodies_of))
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6) as sim:
+            engine, writer = sim.engines[:2]
+            await writer.create_bucket("b")
+            await writer.configure_bucket("b", lambda it: replace(it, versioning="Enabled"))
+            for name in "abcde" * 3:
+                await writer.put_object("b", name, body(b""), 0, {})
+            page = await engine.list_versions("b", limit=limit)
+            assert [one.key for one in page.entries] == sorted("abcde" * 3)[:limit] and page.truncated == (limit < 15)
+
+    run(main, 1)
+    assert sum(len(read.args[1]) for read in reads.call_args_list) == keys

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 import pytest
+from msgspec.structs import replace
 
 from objstore.engine.stile import EXPECTED_S, SHARE_S, Stile
 from tests.sim.boards import SimBoards
@@ -53,6 +54,26 @@ def test_long_lists_go_one_by_one_while_objects_are_asked_for(other: str, monkey
             assert await lists_after(0.5) == [1] * 10
             assert await lists_after(0, prefix="1") == [10]
             assert await lists_after(EXPECTED_S) == [10]
+
+    run(main, 1)
+
+
+def test_so_do_lists_of_few_keys_with_many_versions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("objstore.engine.lists.LONG_BYTES", 500)
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, boards=SimBoards()) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b")
+            await engine.configure_bucket("b", lambda it: replace(it, versioning="Enabled"))
+            for _ in range(20):
+                await engine.put_object("b", "k", body(b""), 0, {})
+            for _ in range(int(EXPECTED_S * 20)):
+                await asyncio.sleep(0.1)
+                await engine.list_versions("b")
+            assert await per_turn(lambda: engine.list_versions("b")) == [10]
+            await engine.head_object("b", "k")
+            assert await per_turn(lambda: engine.list_versions("b")) == [1] * 10
 
     run(main, 1)
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from objstore.engine.batching import ReadBatches
 from objstore.engine.listed import Listed
+from objstore.engine.moving import object_key
 from objstore.engine.pages import HEDGE_S
 from objstore.engine.peers import Peers
 from objstore.engine.types import Deleted, WriteCondition
@@ -181,19 +182,31 @@ def test_what_is_not_known_is_asked_of_one_replica(play: Callable[[Script], None
     play(script)
 
 
+def test_many_are_read_of_one_replica_and_what_came_without_data_is_not_kept(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        bucket = await lister.engine.get_bucket("b")
+        keys = [object_key(bucket.id, key.encode()) for key in KEYS]
+        lister.asked.clear()
+        assert all(value.state for value in await lister.engine.registers.read_all(keys))
+        assert sum(len(one.reads) for one in lister.asked if isinstance(one, RegReads)) == len(KEYS)
+        assert await lister.read(KEYS[0]) == (b"x", 1)
+
+    play(script)
+
+
 def test_one_replica_does_not_speak_for_what_it_alone_has_accepted_since(
     play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def script(lister: Lister) -> None:
         read, writes = ReadBatches.read, []
 
-        async def late(batches: ReadBatches, target: Any, nodes: Any) -> Any:
+        async def late(batches: ReadBatches, target: Any, nodes: Any, *, with_data: bool) -> Any:
             if len(nodes) == 1:
                 others = [one.name for one in lister.sim.machines if one.service and one.service.id not in nodes]
                 lister.sim.network.blocked = {("gateway2", name) for name in others}
                 writes.append(asyncio.create_task(lister.put(KEYS[0], data=b"not chosen")))
                 await asyncio.sleep(0.1)
-            return await read(batches, target, nodes)
+            return await read(batches, target, nodes, with_data=with_data)
 
         await lister.put("other")  # the writer knows the bucket without a question
         monkeypatch.setattr(ReadBatches, "read", late)

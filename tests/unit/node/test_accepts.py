@@ -1,4 +1,4 @@
-"""Accepts that come in one message: each is decided as it would be alone, and all are durable together."""
+"""Accepts, or prepares, in one message: each is decided as it would be alone, and all are durable together."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ from objstore.wire.messages import (
     RegDigests,
     RegFence,
     RegPrepare,
+    RegPrepares,
     RegRead,
+    RegRefused,
+    RegState,
+    RegStates,
     RegTaken,
 )
 from tests.unit.node.rig import Rig, ask, ballot, fetch, with_node
@@ -110,5 +114,55 @@ def test_of_a_message_that_is_wrong_nothing_is_done(second: RegAccept, lengths: 
         with pytest.raises(InvalidRequest):
             await ask(node, RegAccepts([accepting(b"a", 2), second], lengths), b"ab")
         await accept(node, b"a", 1)
+
+    with_node(check)
+
+
+async def promised(node: NodeService, *prepares: RegPrepare) -> list[RegState | None]:
+    reply = await ask(node, RegPrepares(list(prepares)))
+    assert isinstance(reply, RegStates)
+    return reply.states
+
+
+def preparing(name: bytes, number: int, *, partition: int = P, tag: int = 0) -> RegPrepare:
+    return RegPrepare(partition, tag, key(name), ballot(number))
+
+
+def test_promises_tell_what_is_accepted_and_hold_after_a_power_cut() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        await together(node, accepting(b"old", 1))
+        old = await ask(node, RegRead(P, 0, key(b"old")))
+        assert await promised(node, preparing(b"new", 5), preparing(b"old", 5)) == [EMPTY, old]
+        rig.crash(Random(1))
+        node = await rig.open()
+        assert [await ask(node, accepting(name, 4)) for name in (b"new", b"old")] == [RegRefused(ballot(5))] * 2
+        assert await fetch(node, RegRead(P, 0, key(b"old"))) == key(b"old") + b"state1"
+
+    with_node(check)
+
+
+def test_a_prepare_that_is_not_plainly_granted_is_left_to_be_asked_alone() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        await ask(node, preparing(b"promised", 9))
+        await ask(node, RegFence([P + 1], 2))
+        denied = [preparing(b"promised", 1), preparing(b"stale", 1, partition=P + 1)]
+        odd = [RegPrepare(P, 0, key(b"data"), ballot(1), with_data=True), preparing(b"joint", 1, tag=1)]
+        assert await promised(node, *denied, *odd) == [None] * 4
+        assert await promised(node, preparing(b"twice", 3), preparing(b"twice", 2)) == [EMPTY, None]
+        assert await ask(node, accepting(b"twice", 2)) == RegRefused(ballot(3))
+        assert [await ask(node, one) for one in odd] == [EMPTY] * 2
+
+    with_node(check)
+
+
+def test_promises_say_that_the_disk_is_full_and_end_with_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("objstore.node.registers.SCAN_BYTES_MAX", 1)
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        await accept(node, b"long", 1)
+        node._space._plenty_until = float("-inf")  # it looks at the disk again
+        rig.sim_disk.used = rig.sim_disk.capacity - limits.MIB // 2 + 1
+        states = await promised(node, *[preparing(name, 2) for name in (b"absent", b"long", b"behind")])
+        assert [state and state.full for state in states] == [True, True, None]
 
     with_node(check)

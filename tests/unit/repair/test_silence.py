@@ -23,6 +23,7 @@ from objstore.wire.messages import (
     RegAccepts,
     RegInstall,
     RegPrepare,
+    RegPrepares,
     RegPull,
     Request,
     decode_request,
@@ -83,7 +84,7 @@ def test_a_delete_that_only_a_dead_owner_took_does_not_hide_the_object_from_repa
             is_cut = True
 
             def cut(request: Request) -> None:
-                if is_cut and isinstance(request, RegAccept | RegAccepts | RegPrepare):
+                if is_cut and isinstance(request, RegAccept | RegAccepts | RegPrepare | RegPrepares):
                     raise Unreachable("the message is lost")
 
             async def delete() -> None:
