@@ -67,7 +67,7 @@ class Load:
         rate = self.phase.rate * job.connections / max(1, self.phase.connections)
         self._gap_s = 1 / rate if rate else 0.0  # between operations that are due, on average
         self._due = job.begin_s
-        self._chance = random.Random(job.seed + job.process)
+        self._chance = random.Random(f"{job.seed} {job.process} {job.begin_s}")  # other moments in each round
         self.bytes = self.retried = 0
         self.errors: dict[str, int] = {}
         self.latency, self.first_byte, self._recent = Histogram(), Histogram(), Histogram()

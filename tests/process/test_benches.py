@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from bench import choices, idle, neighbours, network, profile, repair, rivals, scale, targets
+from bench import bulk, choices, idle, neighbours, network, profile, repair, rivals, scale, targets
 from tests.process.machine import own_network
 
 SHORT = ["--seconds", "1", "--rounds", "1"]
@@ -37,6 +37,13 @@ def test_a_row_is_measured_on_each_server(capsys: pytest.CaptureFixture[str]) ->
     assert rivals.main([*SHORT, "--servers", "objstore,uncached", "--only", "get 1MiB"]) == 0
     head, row, *_ = capsys.readouterr().out.splitlines()
     assert head.split()[-2:] == ["objstore", "uncached"] and row.startswith("get 1MiB") and row.count("(") == 2
+
+
+@pytest.mark.long
+def test_buckets_of_two_pages_are_listed_and_emptied_by_a_new_gateway(capsys: pytest.CaptureFixture[str]) -> None:
+    assert bulk.main(["--seconds", "1.2", "--rounds", "1", "--servers", "objstore"]) == 0
+    lines = capsys.readouterr().out.splitlines()[1 : 1 + len(bulk.ROWS)]
+    assert all(line.startswith(row.name) and "(" in line for line, row in zip(lines, bulk.ROWS, strict=True))
 
 
 @pytest.mark.long

@@ -36,6 +36,7 @@ def test_every_bench_has_its_parameters_here() -> None:
         "profile",
         "servers",
         "neighbours",
+        "bulk",
         "rivals",
         "scale",
         "targets",
