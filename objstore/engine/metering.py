@@ -49,7 +49,7 @@ class Metered:
         self._quotas = quotas
         self.read, self.is_absent, self.id_ms = registers.read, registers.is_absent, registers.id_ms
         self.scan, self.scan_all, self.read_all = registers.scan, registers.scan_all, registers.read_all
-        self.peek, self.recall, self.admission = registers.peek, registers.recall, registers.admission
+        self.recall, self.admission = registers.recall, registers.admission
 
     def change(
         self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
