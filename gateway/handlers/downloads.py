@@ -71,7 +71,7 @@ class _Download:
         frozen = frozen_of(chunk)
         if frozen is not None and self._call.connection.ssl_context is None:
             await self._write()
-            await self._hand_over(frozen)
+            await self._hand_over(frozen, memoryview(chunk))
             return
         for piece in (chunk,) if len(chunk) <= SEND_BYTES else _pieces(chunk):
             self._gathered.append(piece)
@@ -90,22 +90,22 @@ class _Download:
         self._transport.writelines(pieces)
         await self._drain(self._call.settings.send_idle_s)
 
-    async def _hand_over(self, frozen: Frozen) -> None:
+    async def _hand_over(self, frozen: Frozen, part: memoryview) -> None:
         """Past the transport, whenever that holds nothing. It alone can wait for a full socket, and tell of a broken
         one: so it gets the next few bytes then."""
         transport, now = self._transport, asyncio.get_running_loop().time
         sent, noted, deadline = 0, -SEND_BYTES, 0.0
         self._let_wait(0)
-        while sent < len(frozen):
+        while sent < len(part):
             if sent - noted >= SEND_BYTES:
                 noted, deadline = sent, now() + self._call.settings.send_idle_s
             await self._drain(deadline - now())
             self._need_client()
             taken = 0
             if not transport.get_write_buffer_size():
-                taken = frozen.send(transport.get_extra_info("socket").fileno(), sent)
+                taken = frozen.send(transport.get_extra_info("socket").fileno(), part[sent:])
             if not taken:
-                piece = frozen[sent : sent + _NUDGE_BYTES]
+                piece = bytes(part[sent : sent + _NUDGE_BYTES])
                 transport.write(piece)
                 taken = len(piece)
             sent += taken

@@ -15,7 +15,10 @@ from objstore.codec.isal import IsalCodec, isal_loads
 from objstore.codec.zfec import ZfecCodec
 from objstore.model.cluster import ErasureCode
 from objstore.model.errors import InvalidRequest
+from objstore.model.limits import KIB, MIB
 from objstore.ports import Buffer
+
+INLINE_BYTES_MAX = {"isal": MIB, "zfec": 64 * KIB}  # of data: up to here a thread costs more than coding them
 
 
 class Codec(Protocol):

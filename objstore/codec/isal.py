@@ -20,34 +20,14 @@ from pathlib import Path
 from typing import Any
 
 from objstore.codec.stripes import common_length
+from objstore.model.buffers import PyBuffer, get_buffer, release_buffer
 from objstore.ports import Buffer
 
 _TABLE = 32  # bytes that ISA-L expands each coefficient to
 _PATTERNS_MAX = 1024  # erasure patterns whose tables are kept; 4+2 has 15 of two losses
 
 
-class _PyBuffer(ctypes.Structure):
-    """Py_buffer, part of CPython's stable ABI since 3.11."""
-
-    _fields_ = (
-        ("buf", c_void_p),
-        ("obj", c_void_p),
-        ("len", c_ssize_t),
-        ("itemsize", c_ssize_t),
-        ("readonly", c_int),
-        ("ndim", c_int),
-        ("format", c_void_p),
-        ("shape", c_void_p),
-        ("strides", c_void_p),
-        ("suboffsets", c_void_p),
-        ("internal", c_void_p),
-    )
-
-
-# Prototypes of our own: setting argtypes on the shared ctypes.pythonapi functions would reach other users of them.
-# They run with the GIL held and raise the Python exception that the C function set.
-_get_buffer = ctypes.PYFUNCTYPE(c_int, py_object, c_void_p, c_int)(("PyObject_GetBuffer", ctypes.pythonapi))
-_release_buffer = ctypes.PYFUNCTYPE(None, c_void_p)(("PyBuffer_Release", ctypes.pythonapi))
+# A prototype of our own, as in `model.buffers`.
 _new_bytes = ctypes.PYFUNCTYPE(py_object, c_void_p, c_ssize_t)(("PyBytes_FromStringAndSize", ctypes.pythonapi))
 
 
@@ -152,18 +132,18 @@ def _apply(tables: ctypes.Array[c_char], cells: Sequence[Buffer], results: Seque
     """One product of the coefficients in `tables` with the cells, written into `results`. All are of that length."""
     buffers, k = (*cells, *results), len(cells)
     assert len(tables) == _TABLE * k * len(results)
-    views = (_PyBuffer * len(buffers))()
-    size = ctypes.sizeof(_PyBuffer)
+    views = (PyBuffer * len(buffers))()
+    size = ctypes.sizeof(PyBuffer)
     locked = 0
     try:
         for buffer in buffers:
-            _get_buffer(buffer, byref(views, locked * size), 0)
+            get_buffer(buffer, byref(views, locked * size), 0)
             locked += 1
         addresses = (c_void_p * locked)(*[view.buf for view in views])
         _library().apply(length, k, len(results), tables, addresses, byref(addresses, k * ctypes.sizeof(c_void_p)))
     finally:
         for i in range(locked):
-            _release_buffer(byref(views, i * size))
+            release_buffer(byref(views, i * size))
 
 
 def _made(tables: ctypes.Array[c_char], cells: Sequence[Buffer], count: int, length: int) -> list[bytes]:

@@ -38,7 +38,7 @@ Batch: TypeAlias = tuple[BlobId, int, int]  # blob, segment, number of the batch
 
 @dataclass(slots=True)
 class _Held:
-    length: int
+    length: int  # less than its own, as long as ranges have taken fewer bytes of it
     read_at: float
     misses: int = 0  # after the first
     size: int = _ENTRY_BYTES  # in memory
@@ -66,9 +66,12 @@ class BlobCache:
     async def add(self, batch: Batch, buffers: Sequence[Buffer], now: float) -> Sequence[Buffer]:
         """They were just read; nobody may write to them any more. Returns the same bytes: as they are kept, if so."""
         length = sum(map(len, buffers))
-        held = self._admitted(batch, length, length + len(buffers) * _BUFFER_BYTES, now)
+        size = length + len(buffers) * _BUFFER_BYTES
+        held = self._due(batch, length, size, now)
         if held is None:
             return buffers
+        held.size += size
+        self.bytes += size
         held.buffers = buffers  # for who asks meanwhile
         try:
             if length < THREAD_BYTES_MIN:
@@ -77,44 +80,50 @@ class BlobCache:
                 held.buffers = await asyncio.get_running_loop().run_in_executor(None, freeze, buffers)
         finally:
             if held.buffers is buffers and self._held.get(batch) is held:  # given up: reads need these buffers again
-                self._drop(batch)
+                self.forget(batch)
         return held.buffers
 
-    def note(self, batch: Batch, length: int, now: float) -> _Held | None:
-        """It is read, and not from here. Returns what was known of it before."""
+    def note(self, batch: Batch, length: int, now: float, part: int = 0) -> _Held | None:
+        """It is read, or so many of its bytes, and not from here. None unless as many as it has were read before."""
         held = self._held.get(batch)
-        if held is not None:
-            held.misses += 1
-        elif self.bytes + _ENTRY_BYTES <= self._bytes_max:
-            self._held[batch] = _Held(length, now)
-            self._wanted += length
+        if held is None:
+            if self.bytes + _ENTRY_BYTES > self._bytes_max:
+                return None
+            held = self._held[batch] = _Held(0, now)
             self.bytes += _ENTRY_BYTES
+        if new := min(part or length, length - held.length):
+            held.length += new
+            self._wanted += new
+            return None
+        if not part:  # or ranges at random over more than fits would take all room, and hold it by a few bytes each
+            held.misses += 1
         return held
 
-    def _admitted(self, batch: Batch, length: int, size: int, now: float) -> _Held | None:
-        """Notes the read. If it is time to keep the batch, and there is room, that is taken."""
+    def wants_whole(self, batch: Batch, length: int, now: float, part: int) -> bool:
+        """As `note`. True: it would be kept if it were added now, with room to spare."""
+        return self._due(batch, length, 2 * length, now, part) is not None
+
+    def _due(self, batch: Batch, length: int, size: int, now: float, part: int = 0) -> _Held | None:
+        """Notes the read. None unless it is time to keep the batch, and there is room for `size` bytes."""
         if max(self._wanted, self.bytes + size) > self._bytes_max:
             self.let_go(now)
-        held = self.note(batch, length, now)
+        held = self.note(batch, length, now, part)
         if held is None:
             return None
         blob, segment, _ = batch
         is_due = self._wanted <= self._bytes_max or held.misses > (blob[-1] + segment) % max(1, length // CROWDED_BYTES)
-        if not is_due or held.buffers or self.bytes + size > self._bytes_max:
-            return None
-        held.size += size
-        self.bytes += size
-        return held
+        return held if is_due and not held.buffers and self.bytes + size <= self._bytes_max else None
 
     def let_go(self, now: float, unread_s: float = KEEP_S) -> None:
         """Of what nobody has read for so long."""
         while self._held and now - next(iter(self._held.values())).read_at >= unread_s:
-            self._drop(next(iter(self._held)))
+            self.forget(next(iter(self._held)))
 
-    def _drop(self, batch: Batch) -> None:
-        held = self._held.pop(batch)
-        self._wanted -= held.length
-        self.bytes -= held.size
+    def forget(self, batch: Batch) -> None:
+        """Also that it was read."""
+        if (held := self._held.pop(batch, None)) is not None:
+            self._wanted -= held.length
+            self.bytes -= held.size
 
 
 def cut(buffers: Sequence[Buffer], offset: int, length: int) -> Iterator[Buffer]:

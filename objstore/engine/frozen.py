@@ -16,20 +16,25 @@ from collections.abc import Sequence
 from typing import Final
 
 from objstore import linux
+from objstore.model.buffers import address_of_any
 from objstore.model.limits import KIB
 from objstore.ports import Buffer
 
 BYTES_MIN: Final = 512 * KIB  # less is not worth two descriptors
+PART_BYTES_MIN: Final = 256 * KIB  # less is copied more quickly, in one write with what comes before it
 
 
 class Frozen(mmap.mmap):
     descriptor: int
+    address: int
 
-    def send(self, socket: int, offset: int) -> int:
-        """From `offset` on, to a socket that does not block; how many bytes it took. 0 also if it is broken: whoever
+    def send(self, socket: int, part: memoryview) -> int:
+        """A view of it, to a socket that does not block; how many bytes it took. 0 also if it is broken: whoever
         writes to it next is told why."""
+        assert part.obj is self
+        offset = 0 if len(part) == len(self) else address_of_any(part) - self.address
         try:
-            return os.sendfile(socket, self.descriptor, offset, len(self) - offset)
+            return os.sendfile(socket, self.descriptor, offset, len(part))
         except OSError:
             return 0
 
@@ -46,7 +51,7 @@ def freeze(buffers: Sequence[Buffer]) -> Sequence[Buffer]:
         if _is_to_spare(descriptor) and os.writev(descriptor, buffers) == length:
             linux.seal(descriptor, linux.SEAL_WRITE | linux.SEAL_SHRINK)
             frozen = Frozen(descriptor, length, mmap.MAP_PRIVATE, mmap.PROT_READ)
-            frozen.descriptor = descriptor
+            frozen.descriptor, frozen.address = descriptor, address_of_any(memoryview(frozen))
             weakref.finalize(frozen, closing.pop_all().close)
             return [memoryview(frozen)]
     return [b"".join(buffers)]
@@ -59,6 +64,6 @@ def _is_to_spare(descriptor: int) -> bool:
 
 
 def frozen_of(buffer: Buffer) -> Frozen | None:
-    """That of which it is the whole."""
+    """That of which it is a long view."""
     whole = buffer.obj if isinstance(buffer, memoryview) else None
-    return whole if isinstance(whole, Frozen) and len(whole) == len(buffer) else None
+    return whole if isinstance(whole, Frozen) and len(buffer) >= PART_BYTES_MIN else None

@@ -4,16 +4,19 @@ A byte leaves this module only after the checksum of its cell was verified (INV-
 its fragment and stripe, so bytes from a wrong place never verify. Data shards are read directly when they all
 answer; the first failure or a late answer asks further shards, and any k of them decode. A node that is behind
 with earlier reads is left out from the start (`backlog`).
+
+A range that begins or ends within a stripe needs fewer cells of some shards than of others, and asks only for those.
+Decoding takes all stripes of k shards: a shard that came *narrow* never counts for it, and is a spare like any other.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from functools import partial
 
-from objstore.codec.erasure import get_codec
-from objstore.codec.stripes import pad, shape_for
+from objstore.codec.erasure import INLINE_BYTES_MAX, get_codec
+from objstore.codec.stripes import CellRange, pad, shape_for
 from objstore.codec.windows import open_window, window_length
 from objstore.engine.admission import Ticket
 from objstore.engine.backlog import Backlog
@@ -35,7 +38,9 @@ LOCATE_TIMEOUT_S = 2.0
 LOOKS_MAX = 7  # times everybody is asked where the shards of a segment are, before it counts as unreadable
 LOOKS_HOPELESS = 2  # ... where too many of them are on nodes that are gone
 LOOK_AGAIN_S = 0.2  # pause before the second look, twice that before the third: 4.2 s in all
-INLINE_DECODE_BYTES_MAX = 64 * limits.KIB  # below this a thread costs more than the decoding
+NARROW_SHARE = 0.8  # of the cells: a range that needs more of them saves too little to risk asking twice
+
+_Cells = dict[int, dict[int, memoryview]]  # by shard and stripe
 
 
 class SegmentSource:
@@ -65,53 +70,43 @@ class SegmentSource:
     async def read(self, offset: int, length: int, ticket: Ticket) -> list[Buffer]:
         """Bytes [offset, offset+length) of the segment, as buffers in order. The ticket goes if shards lack."""
         ranges = self.shape.covering(offset, length)
-        first, last = ranges[0].stripe, ranges[-1].stripe
-        wanted = sorted({piece.shard for piece in ranges})
-        cells = await self._data_cells(wanted, first, last, ticket)
-        return [cells[piece.shard][piece.stripe - first][piece.start : piece.start + piece.length] for piece in ranges]
+        stripes = range(ranges[0].stripe, ranges[-1].stripe + 1)
+        wanted = _wanted(ranges, stripes)
+        got, narrow = await self._gather(wanted, stripes, ticket)
+        cells = narrow | got
+        if missing := [shard for shard in wanted if shard not in cells]:
+            cells |= await self._rebuilt(got, missing, stripes)
+        return [cells[shard][stripe][start : start + count] for stripe, shard, start, count in ranges]
 
-    async def _data_cells(
-        self, wanted: Sequence[int], first: int, last: int, ticket: Ticket
-    ) -> dict[int, list[memoryview]]:
-        got = await self._gather(wanted, first, last, ticket)
-        missing = [shard for shard in wanted if shard not in got]
-        if missing:
-            got.update(await self._rebuilt(got, missing, first, last))
-        return got
-
-    async def _rebuilt(
-        self, got: Mapping[int, list[memoryview]], want: Sequence[int], first: int, last: int
-    ) -> dict[int, list[memoryview]]:
+    async def _rebuilt(self, got: _Cells, want: Sequence[int], stripes: range) -> _Cells:
         ref, shape = self.ref, self.shape
         codec = get_codec(ref.codec, ref.k, ref.m)
 
-        def work() -> dict[int, list[memoryview]]:
-            out: dict[int, list[memoryview]] = {shard: [] for shard in want}
-            for stripe in range(first, last + 1):
+        def work() -> _Cells:
+            out: _Cells = {shard: {} for shard in want}
+            for stripe in stripes:
                 length = shape.coding_length(stripe)
-                cells = {shard: pad(column[stripe - first], length) for shard, column in got.items()}
+                cells = {shard: pad(column[stripe], length) for shard, column in got.items()}
                 for shard, cell in codec.rebuild(cells, want).items():
-                    out[shard].append(memoryview(cell)[: shape.cell_length(shard, stripe)])
+                    out[shard][stripe] = memoryview(cell)[: shape.cell_length(shard, stripe)]
             return out
 
-        if ref.k * ref.cell_size * (last - first + 1) <= INLINE_DECODE_BYTES_MAX:
+        if sum(map(shape.stripe_length, stripes)) <= INLINE_BYTES_MAX[codec.name]:
             return work()
         return await asyncio.get_running_loop().run_in_executor(None, work)
 
-    async def _gather(
-        self, wanted: Sequence[int], first: int, last: int, ticket: Ticket
-    ) -> dict[int, list[memoryview]]:
-        """Cells of stripes first..last of the wanted shards, or of any k shards when some cannot be had."""
+    async def _gather(self, wanted: Mapping[int, range], stripes: range, ticket: Ticket) -> tuple[_Cells, _Cells]:
+        """Shards with all `stripes`, and narrow ones: together what is wanted, or else there are k of the former."""
         k, loop = self.ref.k, asyncio.get_running_loop()
-        asking = _Asking(self, self._peers, wanted, first, last)
-        got, pending = asking.got, asking.pending
+        asking = _Asking(self, self._peers, wanted, stripes)
+        got, narrow, pending = asking.got, asking.narrow, asking.pending
         looks, deadline = 0, loop.time() + limits.OPERATION_TIMEOUT_S
         try:
-            for shard in self._quickest(wanted, loop.time()):
-                if any(map(self._peers.is_up, nodes := self.candidates(shard))):
-                    asking.launch(shard, nodes)
-                else:
-                    asking.is_degraded = True
+            chosen = self._quickest(wanted, stripes, loop.time())
+            up = {shard: nodes for shard in chosen if any(map(self._peers.is_up, nodes := self.candidates(shard)))}
+            asking.is_degraded, is_direct = len(up) < len(chosen), up.keys() == wanted.keys()
+            for shard, nodes in up.items():
+                asking.launch(shard, nodes, wanted[shard] if is_direct else stripes)
             if asking.is_degraded:
                 asking.launch_spares(k - len(pending))
             while not asking.has_enough:
@@ -125,24 +120,29 @@ class SegmentSource:
                         self.in_trouble.set_result(None)
                     if len(got) + sum([any(map(self._peers.is_up, self.candidates(s))) for s in pending]) < k:
                         ticket.give_back()  # they are not just late: reads of other objects need not wait for this
-                    if looks:
-                        await asyncio.sleep(LOOK_AGAIN_S * looks)
-                    await self._locate_all(everybody=looks > 0)
+                    await asking.unless_enough(self._look(looks))
                     looks += 1
                     asking.tried = {*got, *pending}
                 elif not pending or (loop.time() >= deadline and asking.is_hopeless):
                     raise QuorumLost(self._why_unreadable(got))
         finally:
             asking.close()
-        return got
+        return got, narrow
+
+    async def _look(self, looks: int) -> None:
+        """After so many in vain."""
+        if looks:
+            await asyncio.sleep(LOOK_AGAIN_S * looks)
+        await self._locate_all(everybody=looks > 0)
 
     def _looks_max(self) -> int:
         is_gone = self._peers.is_gone
         hoped = [shard for shard, nodes in self._holders.items() if not all(map(is_gone, nodes))]
         return LOOKS_MAX if len(hoped) >= self.ref.k else LOOKS_HOPELESS
 
-    def _quickest(self, wanted: Sequence[int], now: float) -> Sequence[int]:
-        """Those, or where k are needed anyway, parity in place of such as would be later by more than HEDGE_S."""
+    def _quickest(self, wanted: Mapping[int, range], stripes: range, now: float) -> Collection[int]:
+        """Those, or where k are needed anyway, parity in place of such as would be later by more than HEDGE_S.
+        Narrow ones must be unusually late besides: parity takes up to twice the bytes, of a network that is full."""
         k, slow = self.ref.k, self.slow(now)
 
         def owed_s(node: NodeId) -> float:
@@ -150,8 +150,9 @@ class SegmentSource:
 
         if len(wanted) < k or all([owed_s(self._holders[shard][0]) <= HEDGE_S for shard in wanted]):
             return wanted
+        parity_s = HEDGE_S + self.patience_s() * any([its != stripes for its in wanted.values()])
         waits = [
-            (owed_s(nodes[0]) + HEDGE_S * (shard >= k), shard)
+            (owed_s(nodes[0]) + parity_s * (shard >= k), shard)
             for shard in self._holders
             if (nodes := list(filter(self._peers.is_up, self.candidates(shard))))
         ]
@@ -161,8 +162,10 @@ class SegmentSource:
         """With shards, or with whatever they are asked."""
         return self.backlog.stragglers.left_out(now) + self._peers.probes.slow()
 
-    def usual_s(self) -> float:
-        return self.backlog.usual_s([nodes[0] for nodes in self._holders.values()], self.ref.k)
+    def patience_s(self) -> float:
+        """A shard that takes longer is unusual."""
+        usual_s = self.backlog.usual_s([nodes[0] for nodes in self._holders.values()], self.ref.k)
+        return min(HEDGE_USUAL * usual_s, USUAL_MAX_S)
 
     def candidates(self, shard: int) -> list[NodeId]:
         """Who may have it."""
@@ -205,24 +208,35 @@ class SegmentSource:
         )
 
 
-class _Asking:
-    """Cells of stripes first..last, shard by shard as they come. Answers are verified where they arrive, in no task."""
+def _wanted(ranges: Sequence[CellRange], stripes: range) -> dict[int, range]:
+    """By shard, the stripes to ask for."""
+    shards = sorted({piece.shard for piece in ranges})
+    if len(ranges) > NARROW_SHARE * len(shards) * len(stripes):
+        return dict.fromkeys(shards, stripes)
+    first, last = ranges[0].shard, ranges[-1].shard
+    return {shard: range(stripes.start + (shard < first), stripes.stop - (shard > last)) for shard in shards}
 
-    def __init__(self, source: SegmentSource, peers: Peers, wanted: Sequence[int], first: int, last: int) -> None:
+
+class _Asking:
+    """Cells of some stripes, shard by shard as they come. Answers are verified where they arrive, in no task."""
+
+    def __init__(self, source: SegmentSource, peers: Peers, wanted: Collection[int], stripes: range) -> None:
         self._source = source
         self._peers = peers
         self._wanted = frozenset(wanted)
-        self._stripes = range(first, last + 1)
+        self._stripes = stripes
         self._hedge_s = HEDGE_S * max(1, len(self._stripes) * source.ref.k * source.ref.cell_size // HEDGE_BYTES)
         self._bell = Bell()
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
-        self._unusual_at = self._began + min(HEDGE_USUAL * source.usual_s(), USUAL_MAX_S)
+        self._unusual_at = self._began + source.patience_s()
         self._went_on = 0.0  # when the wait began, or a shard came since
         self._has_news = False  # there is something to decide: enough has come, or a shard failed
         self._owed = 0  # answers, also those that are no longer of use
         self._took_s: dict[NodeId, float] = {}
-        self.got: dict[int, list[memoryview]] = {}
+        self._lengths: set[int] = set()  # that were asked for: only about equal work tells who is slow
+        self.got: _Cells = {}
+        self.narrow: _Cells = {}
         self.pending: set[int] = set()  # answers for other shards are dropped
         self.tried: set[int] = set()
         self.is_degraded = False  # a shard was not to be had
@@ -231,14 +245,14 @@ class _Asking:
     @property
     def is_hopeless(self) -> bool:
         """Even with all that are under way, which on a full network may take long."""
-        hoped = {*self.got, *self.pending}
+        hoped = {*self.got, *self.narrow, *self.pending}
         return len(hoped) < self._source.ref.k and not hoped >= self._wanted
 
-    def launch(self, shard: int, nodes: list[NodeId]) -> None:
+    def launch(self, shard: int, nodes: list[NodeId], stripes: range) -> None:
         """Its candidates, one at least, are asked one after the other."""
         self.tried.add(shard)
         self.pending.add(shard)
-        self._ask(shard, self._peers.up_first(nodes) if len(nodes) > 1 else nodes)
+        self._ask(shard, self._peers.up_first(nodes) if len(nodes) > 1 else nodes, stripes)
 
     def launch_spares(self, count: int) -> int:
         """Returns how many it lacks."""
@@ -248,7 +262,7 @@ class _Asking:
         first = {shard: source.candidates(shard)[0] for shard in left}
         chosen = sorted(left, key=lambda s: (not is_up(first[s]), first[s] in slow))[: max(0, count)]
         for shard in chosen:
-            self.launch(shard, source.candidates(shard))
+            self.launch(shard, source.candidates(shard), self._stripes)
         return count - len(chosen)
 
     async def wait(self) -> bool:
@@ -262,17 +276,31 @@ class _Asking:
         self._has_news = False
         return False
 
+    async def unless_enough(self, work: Coroutine[None, None, None]) -> None:
+        """It is given up when enough has come: it may be waiting for a node that hangs."""
+        task = asyncio.create_task(work)
+        task.add_done_callback(lambda _: self._bell.ring())
+        try:
+            while not task.done():
+                if self.has_enough:
+                    return
+                await self._bell.wait()
+            task.result()
+        finally:
+            task.cancel()
+
     def close(self) -> None:
         """A node that is late holds this until its time is over, and must not hold the cells of all others with it."""
         self.pending.clear()
-        self.got = {}
+        self.got, self.narrow = {}, {}
 
-    def _ask(self, shard: int, nodes: list[NodeId]) -> None:
-        source, stripes = self._source, self._stripes
+    def _ask(self, shard: int, nodes: list[NodeId], stripes: range) -> None:
+        source = self._source
         fragment = FragmentId(source.ref.id, source.segment, shard)
         offset, length = source.shape.cell_offset(stripes.start), window_length(source.shape, shard, stripes)
         self._owed += 1
-        told = partial(self._told, fragment, nodes[1:], source.backlog.begin(nodes[0], self._now()))
+        self._lengths.add(length)
+        told = partial(self._told, fragment, stripes, nodes[1:], source.backlog.begin(nodes[0], self._now()))
         self._peers.send(nodes[0], FragRead(fragment.pack(), offset, length), b"", told, timeout_s=READ_TIMEOUT_S)
 
     def _note_time(self, node: NodeId, number: int, reply: Reply | ObjstoreError) -> None:
@@ -281,12 +309,13 @@ class _Asking:
         if came or isinstance(reply, DeadlineExceeded):
             self._took_s[node] = took_s
         self._owed -= 1
-        if not self._owed:
+        if not self._owed and max(self._lengths) <= 2 * min(self._lengths):
             backlog.stragglers.compare(self._took_s, self._began, now)
 
     def _told(
         self,
         fragment: FragmentId,
+        stripes: range,
         others: list[NodeId],
         number: int,
         node: NodeId,
@@ -297,22 +326,25 @@ class _Asking:
         self._note_time(node, number, reply)
         if shard not in self.pending:
             return
+        came = self.got if stripes == self._stripes else self.narrow
         if isinstance(reply, ObjstoreError):
             source.note_failure(shard, node, reply)
         else:
             try:
-                self.got[shard] = open_window(fragment, source.shape, self._stripes, payload)
+                came[shard] = dict(enumerate(open_window(fragment, source.shape, stripes, payload), stripes.start))
             except Corrupt as error:
                 source.note_failure(shard, node, error)
-        if shard not in self.got and others:
-            self._ask(shard, others)
+        if shard not in came and others:
+            self._ask(shard, others, stripes)
             return
         self.pending.remove(shard)
+        if came is self.narrow:
+            self.tried.remove(shard)
         self._went_on, hedge_s = self._now(), self._hedge_s
-        if shard in self.got:  # so long it takes one that does not hang
+        if shard in came:  # so long it takes one that does not hang
             self._hedge_s = min(hedge_s, max(HEDGE_S, self._went_on - self._began))
-        self.is_degraded |= shard not in self.got
-        self.has_enough = len(self.got) >= source.ref.k or self.got.keys() >= self._wanted
+        self.is_degraded |= shard not in came
+        self.has_enough = len(self.got) >= source.ref.k or {*self.got, *self.narrow} >= self._wanted
         self._has_news |= self.has_enough or self.is_degraded or not self.pending
         if self._has_news or self._hedge_s < hedge_s:
             self._bell.ring()

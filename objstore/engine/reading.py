@@ -8,12 +8,16 @@ who wants a whole batch that is on its way waits for that.
 
 A short range never brings a whole batch, but whole cells: these are kept for themselves, as readers of tables, archives
 and disk images come back to the same few places of large objects.
+
+Ranges of any length may never bring a batch whole. Once they have taken as many bytes of it from nodes as it has, the
+next one begins a *fill*: a fetch for the cache, for which it does not wait. Who reads each byte once causes none.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from objstore.codec.stripes import shape_for
@@ -34,6 +38,7 @@ WIDE_S = 0.25  # ... as many as came in this time lately,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much from each node
 SHORT_CELLS = 4  # a read of no more bytes than so many have is short
 CELLS_SHARE = 8  # one part in so many of the cache is for their cells
+FILLS_MAX = 2  # fetches at a time that are only for the cache: half of the least room in the line of large reads
 _LEAST_S = 0.001  # the clock of a loop may show no time at all
 
 
@@ -71,6 +76,7 @@ class BlobReader:
         self.sources = {"cache": 0, "nodes": 0}  # bytes read from there
         self._emptying: asyncio.TimerHandle | None = None
         self._reports: set[asyncio.Task[None]] = set()
+        self._fills: set[asyncio.Task[Any]] = set()
         self._long_reads = 0  # of more than a batch
         self._wide_bytes = 0  # what the fetches that they hold have beyond a batch each
         self._in_time = 0  # bytes that a fetch would bring in WIDE_S, by the last one of a batch or more
@@ -130,7 +136,7 @@ class BlobReader:
                     self.sources["cache"] += end - start
                     fetch = _Fetch(_done(held), 0)
                 else:
-                    source = source or SegmentSource(self._peers, self._backlog, self._report, blob, piece.segment)
+                    source = source or self._source(blob, piece.segment)
                     # The first byte waits for no more than a batch.
                     fetch, end = self._missed(source, cells, start, end, end if is_first else stop)
                 start, is_first = end, False
@@ -215,7 +221,11 @@ class BlobReader:
         found: list[Buffer] = []
         for at, stop, batch in _parts(source.ref, source.segment, start, end):
             some = buffers if stop - at == end - start else list(cut(buffers, at - start, stop - at))
-            found += await self._offer(self._cache, batch, some, now) if batch else some
+            if batch:
+                found += await self._offer(self._cache, batch, some, now)
+            else:
+                found += some
+                self._note_part(source, at, stop, now)
         return found
 
     async def _fetch_cells(
@@ -227,7 +237,30 @@ class BlobReader:
         now = asyncio.get_running_loop().time()
         for cell, buffer in zip(cells, buffers, strict=True):
             await self._offer(self._kept_cells, cell.name, [buffer], now)
+        self._note_part(source, start, end, now)
         return list(cut(buffers, start - cells[0].start, end - start))
+
+    def _note_part(self, source: SegmentSource, start: int, end: int, now: float) -> None:
+        """Bytes [start, end) came from nodes, and are not all of their batch."""
+        blob, segment, batch_bytes = source.ref, source.segment, _batch_bytes(source.ref)
+        batch, begin = (blob.id, segment, start // batch_bytes), start - start % batch_bytes
+        length = min(batch_bytes, source.shape.length - begin)
+        is_wanted = self._cache.wants_whole(batch, length, now, end - start)
+        self._empty_later()
+        if is_wanted and batch not in self._coming and len(self._fills) < FILLS_MAX:
+            fill = self._begin(self._source(blob, segment), begin, begin + length)
+            self._fills.add(fill)
+            fill.add_done_callback(partial(self._filled, batch))
+
+    def _filled(self, batch: Batch, fill: asyncio.Task[Any]) -> None:
+        self._fills.remove(fill)
+        try:
+            fill.result()
+        except (ObjstoreError, asyncio.CancelledError):  # else each range that can still be read would try again
+            self._cache.forget(batch)
+
+    def _source(self, blob: BlobRef, segment: int) -> SegmentSource:
+        return SegmentSource(self._peers, self._backlog, self._report, blob, segment)
 
     async def _of_nodes(self, source: SegmentSource, start: int, end: int) -> list[Buffer]:
         """A buffer for each cell."""
@@ -237,15 +270,18 @@ class BlobReader:
 
     async def _offer(self, cache: BlobCache, name: Batch, buffers: Sequence[Buffer], now: float) -> Sequence[Buffer]:
         buffers = await cache.add(name, buffers, now)
-        if cache.bytes and self._emptying is None:
-            self._emptying = asyncio.get_running_loop().call_later(KEEP_S, self._empty)
+        self._empty_later()
         return buffers
 
+    def _empty_later(self) -> None:
+        if self._emptying is None and (self._cache.bytes or self._kept_cells.bytes):
+            self._emptying = asyncio.get_running_loop().call_later(KEEP_S, self._empty)
+
     def _empty(self) -> None:
-        loop, caches = asyncio.get_running_loop(), (self._cache, self._kept_cells)
-        for cache in caches:
-            cache.let_go(loop.time(), REST_S)
-        self._emptying = loop.call_later(KEEP_S, self._empty) if any(cache.bytes for cache in caches) else None
+        for cache in (self._cache, self._kept_cells):
+            cache.let_go(asyncio.get_running_loop().time(), REST_S)
+        self._emptying = None
+        self._empty_later()
 
     def _report(self, node: NodeId, fragment: FragmentId) -> None:
         """It is corrupt. Let the node look itself: it quarantines what does not verify, and repair finds it missing."""
@@ -262,9 +298,10 @@ class BlobReader:
     async def close(self) -> None:
         if self._emptying is not None:
             self._emptying.cancel()
-        for task in tuple(self._reports):
+        tasks = [*self._reports, *self._fills]
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._reports, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _done(buffers: Sequence[Buffer]) -> asyncio.Future[Sequence[Buffer]]:

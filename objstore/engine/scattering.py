@@ -15,7 +15,7 @@ from math import ceil, inf
 from msgspec.structs import replace
 
 from objstore.codec.envelope import EnvelopeHeader, encode_header, shape_of
-from objstore.codec.erasure import Codec
+from objstore.codec.erasure import INLINE_BYTES_MAX, Codec
 from objstore.codec.stripes import SegmentShape
 from objstore.codec.windows import Outgoing
 from objstore.engine.admission import Ticket
@@ -34,8 +34,7 @@ from objstore.wire.messages import Ping
 
 # Up to here an envelope is kept and sent whole, so that a handoff needs no rebuild: with k = 4, parts of 8 MiB.
 ONE_SHOT_BYTES_MAX = 2 * limits.MIB + 64 * limits.KIB
-HASH_INLINE_BYTES_MAX = 64 * limits.KIB  # up to here a thread costs more than the hashing itself,
-CODE_INLINE_BYTES_MAX = {"isal": limits.MIB, "zfec": 64 * limits.KIB}  # ... or than coding
+HASH_INLINE_BYTES_MAX = 64 * limits.KIB  # up to here a thread costs more than the hashing itself
 WINDOW_BYTES = 4 * limits.MIB  # of the body that are coded and sent at once, in whole stripes
 WIDE_S = 0.25  # a window is wider as long as one passes in this time,
 WIDE_SHARD_BYTES = 4 * limits.MIB  # ... up to so much for each node
@@ -157,7 +156,7 @@ class SegmentWriter:
 
     async def _queue(self, windows: Outgoing) -> None:
         fragment = self._fragments.__getitem__
-        if windows.size <= CODE_INLINE_BYTES_MAX[self._codec.name]:
+        if windows.size <= INLINE_BYTES_MAX[self._codec.name]:
             windows.seal(self._codec, fragment)
         else:
             await asyncio.get_running_loop().run_in_executor(None, windows.seal, self._codec, fragment)

@@ -36,7 +36,8 @@ def engine_of(pieces: list[tuple[int, bool]]) -> MemoryEngine:
         while rest:
             length, is_frozen = next(shapes)
             piece, rest = rest[:length], rest[length:]
-            yield freeze([piece])[0] if is_frozen else piece
+            around = b"other" * (length % 2)  # as of a range
+            yield freeze([around, piece, around])[0][len(around) :][: len(piece)] if is_frozen else piece
 
     engine = MemoryEngine()
     engine.read = read

@@ -46,10 +46,10 @@ CANARIES = (
         GATHERING,
         (
             Edit(
-                "open_window(fragment, source.shape, self._stripes, payload)",
-                "open_window(fragment, source.shape, self._stripes, payload) if shard < source.ref.k else ["
-                "memoryview(payload)[source.shape.cell_offset(s) - source.shape.cell_offset(self._stripes.start) :]"
-                "[: source.shape.cell_length(shard, s)] for s in self._stripes]",
+                "open_window(fragment, source.shape, stripes, payload)",
+                "open_window(fragment, source.shape, stripes, payload) if shard < source.ref.k else ["
+                "memoryview(payload)[source.shape.cell_offset(s) - source.shape.cell_offset(stripes.start) :]"
+                "[: source.shape.cell_length(shard, s)] for s in stripes]",
             ),
         ),
         "ambush rot",

@@ -22,14 +22,14 @@ def descriptors() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-def test_the_cache_gives_what_is_large_frozen_and_a_range_of_it_as_any_other_bytes() -> None:
+def test_the_cache_gives_what_is_large_frozen_and_a_short_range_of_it_as_any_other_bytes() -> None:
     cache, batch = BlobCache(2 * BYTES_MIN), (BlobId(bytes(16)), 0, 0)
     for _ in range(2):
         asyncio.run(cache.add(batch, PIECES, 0))
     held = cache.find(batch, 0) or ()
-    (whole,), (part,) = cut(held, 0, len(DATA)), cut(held, 1, len(DATA) - 1)
+    (whole,), (part,) = cut(held, 0, len(DATA)), cut(held, 1, 99)
     assert whole == DATA and frozen_of(whole) is not None
-    assert part == DATA[1:] and frozen_of(part) is None
+    assert part == DATA[1:100] and frozen_of(part) is None
 
 
 def test_what_a_socket_has_taken_outlives_it() -> None:
@@ -39,7 +39,7 @@ def test_what_a_socket_has_taken_outlives_it() -> None:
         ours.setblocking(False)
         frozen = frozen_of(freeze(PIECES)[0])
         assert frozen is not None
-        taken = frozen.send(ours.fileno(), 3)
+        taken = frozen.send(ours.fileno(), memoryview(frozen)[3:])
         with pytest.raises(PermissionError):
             os.pwrite(frozen.descriptor, b"other", 3)
         del frozen

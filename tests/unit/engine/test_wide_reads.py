@@ -4,87 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from objstore.engine import cache, gathering, reading
-from objstore.engine.gathering import SegmentSource
+from objstore.engine import gathering, reading
 from objstore.engine.reading import BlobReader
 from objstore.model import limits
 from objstore.model.errors import QuorumLost
-from objstore.model.manifest import BlobRef
 from objstore.wire.messages import FragRead
-from tests.sim.cluster import SimCluster
-from tests.sim.loop import run
-from tests.unit.repair.rig import body
-
-CELL = 4 * limits.KIB
-BATCH = 4 * CELL
-SEGMENT = 12 * BATCH
-SIZE = SEGMENT + 6 * BATCH + 100
-
-
-class Rig:
-    """An object of two segments, and a reader with a cache. `fetched`: segment, offset and batches of each fetch."""
-
-    def __init__(self, sim: SimCluster, blobs: tuple[BlobRef, ...], data: bytes) -> None:
-        self.sim, self.blobs, self.data = sim, blobs, data
-        self.reader = BlobReader(sim.engines[0].peers, 10 * SIZE)
-        self.fetched: list[tuple[int, int, float]] = []
-        self.delay_s = 0.0  # of each fetch
-
-    async def read(self, offset: int = 0, length: int = SIZE) -> list[float]:
-        """The batches of each fetch that it took."""
-        self.fetched.clear()
-        pieces = [bytes(piece) async for piece in self.reader.read(self.blobs, offset, length)]
-        assert b"".join(pieces) == self.data[offset : offset + length]
-        return [batches for _, _, batches in sorted(self.fetched)]
-
-    @contextlib.asynccontextmanager
-    async def beside_stalled(self, count: int) -> AsyncIterator[None]:
-        async with contextlib.AsyncExitStack() as stack:
-            for _ in range(count):
-                await anext(
-                    await stack.enter_async_context(contextlib.aclosing(self.reader.read(self.blobs, 1, SIZE - 1)))
-                )
-            await asyncio.sleep(reading.REST_S + reading.KEEP_S + 1)  # the cache is empty again
-            yield
-
-
-Case = Callable[[Rig], Coroutine[Any, Any, None]]
-
-
-@pytest.fixture
-def with_rig(monkeypatch: pytest.MonkeyPatch) -> Callable[[Case], None]:
-    monkeypatch.setattr(limits, "CELL_SIZE", CELL)
-    monkeypatch.setattr(limits, "SEGMENT_SIZE", SEGMENT)
-    monkeypatch.setattr(reading, "BATCH_BYTES", BATCH)
-    monkeypatch.setattr(gathering, "HEDGE_BYTES", BATCH)
-    monkeypatch.setattr(reading, "WIDE_SHARD_BYTES", BATCH)
-    monkeypatch.setattr(reading, "WIDE_BYTES", 24 * BATCH)
-    monkeypatch.setattr(cache, "THREAD_BYTES_MIN", BATCH)
-    read = SegmentSource.read
-
-    async def main(case: Case) -> None:
-        async with SimCluster(5, nodes=6, repairer_count=1) as sim:
-            engine, data = sim.engines[0], sim.random.randbytes(SIZE)
-            await engine.create_bucket("b")
-            rig = Rig(sim, (await engine.put_object("b", "k", body(data), SIZE, {})).blobs, data)
-
-            async def watched(source: SegmentSource, offset: int, length: int, ticket: Any) -> Any:
-                rig.fetched.append((source.segment, offset, round(length / BATCH, 1)))
-                await asyncio.sleep(rig.delay_s)
-                return await read(source, offset, length, ticket)
-
-            monkeypatch.setattr(SegmentSource, "read", watched)
-            await rig.read(0, BATCH)  # it learns how fast nodes are
-            await asyncio.sleep(reading.REST_S + reading.KEEP_S + 1)
-            await case(rig)
-            await rig.reader.close()
-
-    return lambda case: run(lambda: main(case), 5)
+from tests.unit.engine.reading_rig import BATCH, CELL, SEGMENT, SIZE, Case, Rig
 
 
 def test_all_fetches_but_the_first_are_wide_and_end_with_their_segment(with_rig: Callable[[Case], None]) -> None:
@@ -244,48 +174,5 @@ def test_a_wide_fetch_has_more_time_before_parity_is_asked_for(
         monkeypatch.setattr(peers, "send", slowly)
         assert await rig.read(0, 5 * BATCH) == [1, 4]
         assert shards == {0, 1, 2, 3}
-
-    with_rig(case)
-
-
-def test_short_ranges_that_come_again_need_no_nodes(with_rig: Callable[[Case], None]) -> None:
-    async def case(rig: Rig) -> None:
-        for cell in (5, 6):
-            assert [len(await rig.read(cell * CELL + at, 10)) for at in (7, 900, 0, CELL - 10)] == [1, 1, 0, 0]
-        assert not await rig.read(5 * CELL + 1, CELL)
-        assert await rig.read(6 * CELL + 1, CELL) == [0.5], "only one of its cells is kept"
-        assert await rig.read(5 * BATCH, BATCH) == await rig.read(6 * BATCH, BATCH) == [1], "no cell counts for a batch"
-        await asyncio.sleep(reading.REST_S + reading.KEEP_S + 1)
-        assert await rig.read(5 * CELL, 1), "they are given back"
-
-    with_rig(case)
-
-
-def test_any_short_range_is_right_whatever_is_kept_of_it(with_rig: Callable[[Case], None]) -> None:
-    """Round the ends of batches, of a segment, and in the short cells of the last stripe."""
-
-    async def case(rig: Rig) -> None:
-        chance = rig.sim.random
-        for _ in range(300):
-            reach = chance.choice((30, 200, 3 * CELL))
-            offset = min(SIZE - 1, chance.choice((BATCH, SEGMENT, SIZE)) + chance.randint(-reach, reach // 2))
-            length = chance.randint(1, min(reach, SIZE - offset))
-            peeked = rig.reader.peek(rig.blobs, offset, length)
-            assert peeked == (None if await rig.read(offset, length) else rig.data[offset : offset + length])
-        assert rig.reader.sources["cache"] > rig.reader.sources["nodes"]
-
-    with_rig(case)
-
-
-def test_a_peek_finds_whole_batches_too_and_counts_only_what_it_gives(with_rig: Callable[[Case], None]) -> None:
-    async def case(rig: Rig) -> None:
-        for _ in range(2):
-            assert await rig.read(SEGMENT - BATCH, 2 * BATCH) == [1, 1]
-            await asyncio.sleep(0.1)  # or the next would join a fetch that has just ended
-        before = rig.reader.sources["cache"]
-        assert rig.reader.peek(rig.blobs, SEGMENT - 10, 20) == rig.data[SEGMENT - 10 : SEGMENT + 10]
-        assert rig.reader.peek(rig.blobs, SEGMENT + BATCH - 10, 20) is None
-        assert rig.reader.peek(rig.blobs, SIZE, 1) is None
-        assert rig.reader.sources["cache"] == before + 20
 
     with_rig(case)
