@@ -7,7 +7,6 @@ another engine would need, so any number of gateways may run.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import cast
 
 from objstore.engine.adopting import Adoption
 from objstore.engine.append import Appends
@@ -26,6 +25,7 @@ from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
 from objstore.engine.renaming import Renames
 from objstore.engine.renewing import Renewals
+from objstore.engine.uses import Scanning, Storing
 from objstore.engine.watching import Watching
 from objstore.engine.writing import BlobWriter
 from objstore.model.cores import Starved, never_starved
@@ -51,7 +51,7 @@ class Operations:
         quotas = Quotas(usage, clock)
         self._buckets = Buckets(registers, clock, random)
         guarded = Guarded(registers, self._buckets, quotas)
-        metered = cast(Registers, Metered(registers, quotas)) if usage is not None else registers
+        metered: Storing = Metered(registers, quotas) if usage is not None else registers
         keys = ObjectKeys(metered, registers, clock)
         self._objects = objects = Objects(metered, keys, self._buckets, writer, reader, clock, random)
         appends = Appends(keys, self._buckets, objects, writer)
@@ -94,7 +94,7 @@ class Operations:
         self.adopt_object = adoption.adopt
         self.forget_deleted = adoption.forget
 
-    def lists_over(self, registers: Registers) -> Lists:
+    def lists_over(self, registers: Scanning) -> Lists:
         """Of the same buckets, with other registers of what is in them."""
         return Lists(registers, self._buckets)
 

@@ -11,10 +11,10 @@ from itertools import compress, dropwhile
 
 from objstore.engine.buckets import Buckets
 from objstore.engine.keystate import NULL, shown_checksum, shown_id, state_of
-from objstore.engine.listing import BucketScan, Rows
+from objstore.engine.listing import Rows
 from objstore.engine.many import READS_AT_ONCE, bodies_of
-from objstore.engine.registers import Registers
 from objstore.engine.types import ObjectPage, VersionEntry, VersionPage
+from objstore.engine.uses import Scan, Scanning
 from objstore.model import limits
 from objstore.model.ids import BucketId
 from objstore.model.records import ListEntry, RegisterKey, Space, after_prefix, are_plain, decode, is_hidden
@@ -26,7 +26,7 @@ _END = "end"  # in a marker: no version of the key follows
 
 
 class Lists:
-    def __init__(self, registers: Registers, buckets: Buckets) -> None:
+    def __init__(self, registers: Scanning, buckets: Buckets) -> None:
         self._registers = registers
         self._buckets = buckets
 
@@ -65,12 +65,12 @@ class Lists:
         scan = self._scan(bucket.id, first, lead, limit, rollup)
         return await self._version_page(scan, bucket.id, limit, rollup, start, after_version)
 
-    def _scan(self, bucket: BucketId, first: bytes, lead: bytes, limit: int, rollup: Rollup) -> BucketScan:
+    def _scan(self, bucket: BucketId, first: bytes, lead: bytes, limit: int, rollup: Rollup) -> Scan:
         end = after_prefix(lead)
         return self._registers.scan(bucket, Space.OBJECT, start=first, end=end, expect=limit + 1, rollup=rollup)
 
     async def _version_page(
-        self, scan: BucketScan, bucket: BucketId, limit: int, rollup: Rollup, start: bytes, after_version: str
+        self, scan: Scan, bucket: BucketId, limit: int, rollup: Rollup, start: bytes, after_version: str
     ) -> VersionPage:
         page = VersionPage([], [], False)
         last: tuple[bytes, list[VersionEntry] | None] = (b"", None)  # key or common prefix that the page ends with
@@ -95,7 +95,7 @@ class Lists:
         return page
 
     async def _batch(
-        self, scan: BucketScan, bucket: BucketId, rollup: Rollup, room: int
+        self, scan: Scan, bucket: BucketId, rollup: Rollup, room: int
     ) -> list[tuple[bytes, list[VersionEntry] | None]]:
         """The next keys with their versions, and common prefixes (None); [] at the end. No more than it takes to
         overfill `room` entries: each key may have a thousand."""
@@ -135,7 +135,7 @@ def _only_version(name: bytes, entry: ListEntry) -> list[VersionEntry]:
     return [VersionEntry(name.decode(), entry.version.hex() or NULL, True, entry.hidden, *one)]
 
 
-async def _page(scan: BucketScan, limit: int, rollup: Rollup) -> ObjectPage:
+async def _page(scan: Scan, limit: int, rollup: Rollup) -> ObjectPage:
     """As many keys at a time as the scan has before the next common prefix."""
     shown = Rows([], [])
     prefixes: list[bytes] = []

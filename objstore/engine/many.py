@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from objstore.engine.registers import Registers
+from objstore.engine.uses import Scanning
 from objstore.model.records import RegisterKey
 from objstore.register.change import body_of
 
 READS_AT_ONCE = 64
 
 
-async def bodies_of(registers: Registers, keys: Sequence[RegisterKey], *, with_data: bool = False) -> list[bytes]:
+async def bodies_of(registers: Scanning, keys: Sequence[RegisterKey], *, with_data: bool = False) -> list[bytes]:
     """Each as `Registers.read` finds it, b"" where there is none; they are not of one moment. `with_data` also has them
     kept for the next time."""
     bodies: list[bytes] = []

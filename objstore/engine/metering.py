@@ -42,7 +42,7 @@ def _use(state: KeyState) -> Need:
 
 
 class Metered:
-    """As `Registers`."""
+    """Implements `uses.Storing`."""
 
     def __init__(self, registers: Registers, quotas: Quotas) -> None:
         self._registers = registers

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterable
-from typing import Protocol
 
 import msgspec
 
@@ -34,6 +33,7 @@ from objstore.engine.movestate import (
     returned,
     stayed,
 )
+from objstore.engine.uses import Changing
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError, Unavailable
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
@@ -44,16 +44,6 @@ from objstore.register.change import Change, Outcome, body_of
 PATIENCE_S = 1.0  # how long a rename that is on its way may go on before it is refused
 PAUSE_S = 0.02
 _MADE, _NEVER = b"made", b"never"
-
-
-class Changing(Protocol):
-    """Part of `objstore.engine.registers.Registers`."""
-
-    async def read(self, key: RegisterKey, *, with_data: bool = False) -> Value: ...
-
-    async def change(
-        self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
-    ) -> bytes: ...
 
 
 def object_key(bucket: BucketId, key: bytes) -> RegisterKey:

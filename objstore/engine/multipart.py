@@ -23,7 +23,6 @@ from objstore.engine.infos import info_of
 from objstore.engine.keystate import attempt_of, made_by, state_of, turned, with_attempt, without_attempts
 from objstore.engine.many import bodies_of
 from objstore.engine.objects import BecameVersioned, Objects
-from objstore.engine.registers import Registers
 from objstore.engine.sealing import Unseal
 from objstore.engine.types import (
     ALWAYS,
@@ -35,6 +34,7 @@ from objstore.engine.types import (
     WriteCondition,
 )
 from objstore.engine.uploadstate import ENDED, ended_as, part_key, upload_key
+from objstore.engine.uses import Storing
 from objstore.engine.writing import BlobWriter
 from objstore.model import bucketconfig, limits, notification
 from objstore.model.context import current_origin
@@ -75,7 +75,7 @@ ATTEMPTS_MAX = 16  # of one Complete among rivals
 class Multipart:
     def __init__(
         self,
-        registers: Registers,
+        registers: Storing,
         buckets: Buckets,
         objects: Objects,
         writer: BlobWriter,

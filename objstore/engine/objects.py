@@ -35,10 +35,10 @@ from objstore.engine.keystate import (
 )
 from objstore.engine.moving import ObjectKeys
 from objstore.engine.reading import BlobReader
-from objstore.engine.registers import Registers
 from objstore.engine.scattering import BlobLabel
 from objstore.engine.sealing import SealedBody, Sealing, unsealed, unsealed_inline
 from objstore.engine.types import ALWAYS, Deleted, ObjectInfo, WriteCondition
+from objstore.engine.uses import Storing
 from objstore.engine.writing import BlobWriter
 from objstore.model import bucketconfig, limits, notification
 from objstore.model.bucketconfig import migration_of
@@ -78,7 +78,7 @@ class Stored(msgspec.Struct):
 class Objects:
     def __init__(
         self,
-        registers: Registers,
+        registers: Storing,
         keys: ObjectKeys,
         buckets: Buckets,
         writer: BlobWriter,

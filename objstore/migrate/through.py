@@ -21,7 +21,6 @@ from objstore.engine.buckets import ENABLED
 from objstore.engine.engine import Operations
 from objstore.engine.keystate import NULL
 from objstore.engine.lists import Lists
-from objstore.engine.registers import Registers
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ALWAYS, BucketInfo, ObjectInfo, ObjectPage, VersionPage
 from objstore.migrate.answers import Found
@@ -242,7 +241,7 @@ class ReadThrough:
                 return await work(bucket_name, **options)
             origin, client = known
             registers = UnionRegisters(self._engine.registers, client, origin.prefix, origin.id)
-            return await union(self._engine.lists_over(cast(Registers, registers)), bucket_name, **options)
+            return await union(self._engine.lists_over(registers), bucket_name, **options)
 
         return cast(Work, listed)
 

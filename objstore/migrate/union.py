@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Protocol
 
 from objstore.engine.listing import Pair, Rows
 from objstore.engine.registers import Registers
+from objstore.engine.uses import Cursor
 from objstore.migrate.client import OriginClient
 from objstore.model import limits
 from objstore.model.ids import BucketId
@@ -19,12 +19,6 @@ from objstore.model.records import ListEntry, Space, decode, encode
 from objstore.register.scan import FLAT, Rollup
 
 LAST = "\U0010ffff"  # above every character that a key goes on with
-
-
-class Scan(Protocol):
-    async def next(self) -> Pair | None: ...
-
-    def skip_to(self, name: bytes) -> None: ...
 
 
 def is_stale(listing: bytes, migration: bytes) -> bool:
@@ -41,7 +35,7 @@ def choose(here: Pair | None, there: Pair | None) -> tuple[bool, bool]:
 
 
 class UnionScan:
-    def __init__(self, here: Scan, there: Scan, migration: bytes) -> None:
+    def __init__(self, here: Cursor, there: Cursor, migration: bytes) -> None:
         self._here = here
         self._there = there
         self._migration = migration
@@ -142,7 +136,7 @@ def after_of(start: bytes, prefix: str) -> str:
 
 
 class UnionRegisters:
-    """As far as lists need `Registers`: of one bucket, together with its origin."""
+    """Implements `engine.uses.Scanning`: of one bucket, together with its origin."""
 
     def __init__(self, registers: Registers, client: OriginClient, prefix: str, migration: bytes) -> None:
         self._registers = registers

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from objstore.engine.moving import Changing
+from objstore.engine.uses import Changing
 from objstore.model.errors import ObjstoreError
 from objstore.model.records import RegisterKey
 from objstore.notify.outbox import deliver

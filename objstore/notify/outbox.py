@@ -7,8 +7,8 @@ import logging
 from collections.abc import Callable, Sequence
 
 from objstore.engine.keystate import state_of, told, turned
-from objstore.engine.moving import Changing
 from objstore.engine.tasks import apart
+from objstore.engine.uses import Changing
 from objstore.model.limits import EVENT_KEPT_MS
 from objstore.model.notification import Delivery, Event
 from objstore.model.records import RegisterKey

@@ -9,7 +9,7 @@ from functools import partial
 from math import inf
 
 from objstore.engine.calls import in_parallel
-from objstore.engine.moving import Changing
+from objstore.engine.uses import Changing
 from objstore.model.errors import ObjstoreError
 from objstore.model.limits import EVENT_KEPT_MS
 from objstore.model.notification import Waiting

@@ -25,8 +25,8 @@ from dataclasses import dataclass, field
 from objstore.engine.buckets import ended_in, without_ended
 from objstore.engine.keystate import state_of
 from objstore.engine.movestate import lent_ids, moves_of
-from objstore.engine.moving import Changing
 from objstore.engine.uploadstate import ENDED, ended_as, upload_key
+from objstore.engine.uses import Changing
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
 from objstore.model.manifest import BlobRef
 from objstore.model.records import Attempt, PartState, RegisterKey, Space, UploadState, decode, encode

@@ -29,7 +29,8 @@ from objstore.codec.envelope import EnvelopeHeader, decode_header, fragment_of
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.engine.keystate import beside, floor_above, state_of, turned, without_attempts
 from objstore.engine.movestate import lent_ids
-from objstore.engine.moving import Changing, forget_arrivals, settle, take_back
+from objstore.engine.moving import forget_arrivals, settle, take_back
+from objstore.engine.uses import Changing
 from objstore.model import limits
 from objstore.model.errors import Corrupt, ObjstoreError
 from objstore.model.ids import BlobId, BucketId, uuid7_ms

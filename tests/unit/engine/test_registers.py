@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from unittest.mock import Mock
 
 import pytest
 
+from objstore.engine import batching
 from objstore.engine.registers import Registers
 from objstore.model.clock import Ballot
 from objstore.model.errors import InsufficientStorage, NotFound, PreconditionFailed, Unreachable
@@ -261,3 +263,21 @@ def test_rounds_leave_no_cycles() -> None:
         assert len(rounds()) == len(before)
     finally:
         gc.enable()
+
+
+def test_first_tries_share_their_messages_and_those_that_lost_go_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    joined = Mock(wraps=batching._joined)
+    monkeypatch.setattr(batching, "_joined", joined)
+
+    async def main() -> None:
+        world = make_world("ABC", ["ABC"])
+        keys = [key_of(0)._replace(name=b"%d" % number) for number in range(8)]
+        ahead, behind = world.registers(1, wall_ms=1_001_000), world.registers(2)
+        monkeypatch.setattr("objstore.engine.registers.BACKOFF_S", 0)  # they try again in one turn
+        for key in keys:
+            await append(ahead, key, b"a")
+        await asyncio.gather(*[append(behind, key, b"b") for key in keys])
+        assert [await words(ahead, key) for key in keys] == [[b"a", b"b"]] * len(keys)
+
+    run(main, 5)
+    assert {type(call.args[0][0][0]) for call in joined.call_args_list} == {m.RegPrepare}
