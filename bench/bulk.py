@@ -16,6 +16,7 @@ import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from http.client import HTTPException
 from statistics import median
 from typing import NamedTuple
 from xml.etree.ElementTree import Element, fromstring
@@ -27,7 +28,7 @@ from bench.servers import Server
 from objstore.bench.processes import Meter
 from objstore.bench.report import aligned
 from objstore.model.limits import DELETES_MAX, KIB
-from objstore.testing.s3client import S3Client
+from objstore.testing.s3client import S3Client, S3Error
 
 ROWS = [Row(f"{verb} {what}", KIB, 1) for what in ("objects", "versions") for verb in ("list", "delete")]
 WRITERS = 16
@@ -97,8 +98,7 @@ async def _round(server: Server, row: Row, count: int) -> Round:
         bucket.fill(count, row.size)
         entries = bucket.entries()
         client.close()
-        if server.cluster is not None:
-            await server.cluster.act("restart", "g1")
+        await server.forget()
         bucket.ask("GET", {"uploads": ""})  # connections are made
         bucket.waited_s, meter = 0.0, Meter(server.pids)
         meter.look()
@@ -119,7 +119,10 @@ async def measure(servers: Sequence[Server], row: Row, seconds: float, rounds: i
     able = [one for one in servers if "objects" in row.operation or one.endpoint.name not in WITHOUT_VERSIONS]
     for turn in range(rounds):
         for server in able[:: -1 if turn % 2 else 1]:
-            found[server.endpoint.name].append(await _round(server, row, max(2, round(1000 * seconds))))
+            try:
+                found[server.endpoint.name].append(await _round(server, row, max(2, round(1000 * seconds))))
+            except (OSError, HTTPException, S3Error) as error:
+                raise SystemExit(f"{server.endpoint.name}: {row.operation}: {error}. Try fewer --seconds.") from None
     return found
 
 

@@ -100,15 +100,16 @@ async def measure(cluster: NetCluster, brake: str, mbit_per_s: int, phases: Sequ
         for phase in phases:
             if phase.operation not in WRITES:
                 await session.fill(phase, quiet)
+            size = phase.range_size or phase.size
             if brake == "gateway":
-                sent = phase.size * ((K + M) / K if phase.operation in WRITES else 1)
+                sent = size * ((K + M) / K if phase.operation in WRITES else 1)
                 limit, of = "the link", mbit_per_s * 1e6 / 8 * PAYLOAD / sent
             else:
                 limit, of = "without", await per_s(phase)
             with braked(cluster, brake, mbit_per_s):
                 found = await per_s(phase)
-            unit, each = ("MB/s", phase.size / 1e6) if phase.size >= MIB else ("op/s", 1.0)
-            what = f"{phase.operation} {size_text(phase.size)} x {phase.connections}"
+            unit, each = ("MB/s", size / 1e6) if size >= MIB else ("op/s", 1.0)
+            what = f"{phase.operation} {size_text(size)} x {phase.connections}"
             figures.append(Figure(what, found * each, unit, limit, of * each))
     return figures
 
@@ -125,6 +126,8 @@ def on_new_cluster(brake: str, mbit_per_s: int, size: int, connections: int, sec
     operations = ("get", "put") if size >= MIB else ("get", "list", "put")
     prepared = max(PREPARED_MIN, PREPARED_BYTES // size)
     phases = [Phase(one, size, connections, seconds, seconds, prepared=prepared) for one in operations]
+    if brake == "gateway" and size == 8 * MIB:
+        phases.insert(1, Phase("range", size, connections, seconds, seconds, range_size=MIB, prepared=prepared))
     with new_cluster(WITHOUT_CACHE) as cluster:
         return cluster.network.inside(lambda: asyncio.run(measure(cluster, brake, mbit_per_s, phases)))
 

@@ -23,8 +23,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from bench.figures import Figure, parser, show
-from bench.servers import Server, checked, in_turn, objstore, quiet, sessions
-from objstore.bench.model import WRITES, Phase
+from bench.servers import WITHOUT_CACHE, Server, checked, in_turn, objstore, quiet, sessions
+from objstore.bench.model import OPERATIONS, WRITES, Phase
 from objstore.bench.processes import usage, with_children
 from objstore.config.kinds import parse_size
 from objstore.local.launch import Options
@@ -115,16 +115,18 @@ def _record(pid: int, to: Path, phase: Phase) -> subprocess.Popen[str]:
 
 def main(words: Sequence[str] | None = None) -> int:
     found = parser(__doc__, seconds=10.0)
-    found.add_argument("operation", choices=("put", "multipart", "get", "head", "missing", "list", "folders", "delete"))
+    found.add_argument("operation", choices=[one for one in OPERATIONS if one not in ("degraded", "repair")])
     found.add_argument("--size", type=parse_size, default=4096, help="of objects (default: 4KiB)")
     found.add_argument("--concurrency", type=int, default=16)
     found.add_argument("--nodes", type=int, default=8)
     found.add_argument("--ec", default="4+2", metavar="K+M")
     found.add_argument("--functions", action="store_true", help="single functions in place of folders")
+    found.add_argument("--uncached", action="store_true", help="the gateway keeps no bytes of shards")
     arguments = found.parse_args(words)
     spy()
     phase = Phase(arguments.operation, arguments.size, arguments.concurrency, arguments.seconds, WARMUP_S)
-    with objstore(options=Options(nodes=arguments.nodes, code=arguments.ec, port=0)) as server:
+    environment = WITHOUT_CACHE if arguments.uncached else {}
+    with objstore(options=Options(nodes=arguments.nodes, code=arguments.ec, port=0, environment=environment)) as server:
         figures = asyncio.run(measure(server, phase, functions=arguments.functions))
     show(
         f"one {phase.operation} of {phase.size} bytes, {phase.connections} connections", figures, as_json=arguments.json

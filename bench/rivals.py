@@ -6,6 +6,9 @@ with `gateway.cache = "off"`. Each row has a bucket of its own, and reads find t
 these are set up: bench/servers.py. A request that fails ends the bench if it was ours; those of rivals are named.
 However it ends, the rows that are done are shown.
 
+In the rows of *first* reads each round reads no object twice, and our gateway is started anew before it. A range is an
+eighth of its object, from any byte on.
+
 What is written stays as long as its server, tens of GB: so objects below, of and above 1 MiB each have new ones.
 """
 
@@ -22,16 +25,18 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from bench.figures import number, parser
-from bench.servers import SERVERS, Server, cpu_us, in_turn, per_s, sessions
+from bench.servers import SERVERS, Server, cpu_us, in_turn, per_s, quiet, sessions
 from objstore.bench import limits
 from objstore.bench.model import Measured, Phase
 from objstore.bench.report import aligned, size_text
+from objstore.bench.session import Session
 from objstore.model.errors import ObjstoreError
 from objstore.model.limits import KIB, MIB
 
 T = TypeVar("T")
 
 WARMUP_S = 1.0
+SETTLE_S = 0.1  # in which a new gateway connects to its nodes
 OURS = ("objstore", "uncached")
 
 
@@ -41,15 +46,24 @@ class Row(NamedTuple):
     connections: int
     objects: int = 0  # that it finds
     times: int = 1  # as long as others: in a crowd each request takes seconds
+    once: bool = False
 
     @property
     def name(self) -> str:
         of = f" of {self.objects:,}" if self.objects else ""
-        return f"{self.operation} {size_text(self.size)}{of}, {self.connections} at once"
+        return f"{'first ' * self.once}{self.operation} {size_text(self.size)}{of}, {self.connections} at once"
 
     def phase(self, seconds: float) -> Phase:
-        warmup_s = min(WARMUP_S, seconds) * self.times
-        return Phase(self.operation, self.size, self.connections, seconds * self.times, warmup_s, prepared=self.objects)
+        warmup_s = 0.0 if self.once else min(WARMUP_S, seconds) * self.times
+        return Phase(
+            self.operation,
+            self.size,
+            self.connections,
+            seconds * self.times,
+            warmup_s,
+            prepared=self.objects,
+            once=self.once,
+        )
 
 
 ROWS = (
@@ -57,15 +71,21 @@ ROWS = (
     Row("put", 4 * KIB, 64),
     Row("get", 4 * KIB, 16, 2000),
     Row("head", 4 * KIB, 16, 2000),
+    Row("get", 4 * KIB, 16, 4000, once=True),
+    Row("head", 4 * KIB, 16, 4000, once=True),
     Row("missing", 4 * KIB, 16, 2000),
     Row("list", KIB, 16, 5000),
     Row("folders", KIB, 16, 5000),
+    Row("put", 128 * KIB, 16),
     Row("put", MIB, 16),
     Row("put", MIB, 256, times=4),
     Row("get", MIB, 16, 256),
+    Row("get", MIB, 16, 512, once=True),
     Row("put", 64 * MIB, 4),
     Row("multipart", 16 * MIB, 4),
     Row("get", 64 * MIB, 4, 8),
+    Row("range", 16 * MIB, 16, 16),
+    Row("mixed", 4 * KIB, 16, 500),
     Row("delete", 4 * KIB, 16, 1000),
 )
 
@@ -75,7 +95,13 @@ Rounds = Mapping[str, Sequence[Measured]]  # by server
 async def measure(servers: Sequence[Server], row: Row, seconds: float, rounds: int) -> Rounds:
     phase = row.phase(seconds)
     async with sessions(servers) as opened:
-        found = await in_turn([(session, phase) for session in opened], rounds, may_fail=SERVERS.keys() - OURS)
+
+        async def before(session: Session) -> None:
+            if row.once:
+                await servers[opened.index(session)].forget()
+                await session.measure(row._replace(operation="missing", once=False).phase(SETTLE_S), quiet)
+
+        found = await in_turn([(session, phase) for session in opened], rounds, SERVERS.keys() - OURS, before)
     return {server.endpoint.name: one for server, one in zip(servers, found, strict=True)}
 
 

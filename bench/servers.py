@@ -18,7 +18,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractContextManager,
     AsyncExitStack,
@@ -59,6 +59,11 @@ class Server:
     pids: Callable[[], Sequence[int]]
     cluster: OwnCluster | None = None  # if it is ours
 
+    async def forget(self) -> None:
+        """Our gateway is started anew. Our nodes, and all rivals, keep what they have in memory."""
+        if self.cluster is not None:
+            await self.cluster.act("restart", "g1")
+
 
 # --- load -------------------------------------------------------------------------------------------------------
 
@@ -72,17 +77,22 @@ async def sessions(servers: Sequence[Server]) -> AsyncIterator[list[Session]]:
 
 
 async def in_turn(
-    turns: Sequence[tuple[Session, Phase]], rounds: int, may_fail: Collection[str] = ()
+    turns: Sequence[tuple[Session, Phase]],
+    rounds: int,
+    may_fail: Collection[str] = (),
+    before: Callable[[Session], Awaitable[None]] | None = None,
 ) -> list[list[Measured]]:
     """The rounds of each. A B C, C B A: what one leaves to be done in the background does not always meet the same.
 
-    `may_fail`: the names of servers whose failed requests do not end the bench."""
+    `may_fail`: the names of servers whose failed requests do not end the bench. `before`: each round."""
     for session, phase in turns:
         if phase.operation not in WRITES:
             await session.fill(phase, quiet)
     found: list[list[Measured]] = [[] for _ in turns]
     for number in range(rounds):
         for (session, phase), into in list(zip(turns, found, strict=True))[:: -1 if number % 2 else 1]:
+            if before is not None:
+                await before(session)
             into.append(checked(session, await session.measure(phase, quiet), session.endpoint.name in may_fail))
     return found
 

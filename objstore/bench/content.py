@@ -32,9 +32,9 @@ class Content:
             yield piece
             at += len(piece)
 
-    def digest(self, key: str, size: int) -> bytes:
-        """16 bytes: XXH3-128 of the object."""
+    def digest(self, key: str, size: int, *, start: int = 0) -> bytes:
+        """16 bytes: XXH3-128 of those `pieces`."""
         found = xxhash.xxh3_128()
-        for piece in self.pieces(key, size, step=PATTERN_BYTES):
+        for piece in self.pieces(key, size, start=start, step=PATTERN_BYTES):
             found.update(piece)
         return found.digest()

@@ -54,12 +54,13 @@ class Phase(msgspec.Struct, frozen=True):
     seconds: float  # that are measured
     warmup_s: float
     range_size: int = 0  # bytes of a range read; 0: an eighth of the object
-    verify: bool = False  # the digest of every whole object that is read
+    verify: bool = False  # the digest of every object and range that is read
     objects: int = 0  # no more than so many are written; 0: as many as there is time for
     keys: int = 1000  # in a page of a listing
     prepared: int = 0  # objects that there are before it at least; 0: some
     rate: float = 0.0  # operations per second, begun when they are due; 0: each when the one before it has ended
     headers: tuple[str, ...] = ()  # that each request has besides, unsigned: "Connection: close"
+    once: bool = False  # no object is read twice, with the warm-up: it ends when each process has read what it wrote
 
 
 class Job(msgspec.Struct, frozen=True):

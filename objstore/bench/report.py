@@ -74,7 +74,7 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
     if one.keys:
         found.append(f"{one.keys / one.seconds:,.0f} keys/s")
     if one.verified or one.mismatches:
-        found.append(f"verified by digest: {one.verified:,} objects, {one.mismatches:,} mismatches")
+        found.append(f"verified by digest: {one.verified:,} reads, {one.mismatches:,} mismatches")
     limit = _LIMITS.get(one.phase.operation, "")
     if one.phase.size >= 1 << 20 and one.bytes and one.seconds and limits.get(limit):
         found.append(f"{one.bytes_per_s / 1e6:,.0f} MB/s = {one.bytes_per_s / 1e6 / limits[limit]:.2f} x {limit[:-5]}")

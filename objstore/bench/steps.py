@@ -34,6 +34,7 @@ class Request(Question, kw_only=True):
     refusal: int = 0  # the status that it is to get; 0: one of success
     size: int = 0  # bytes of an object that are sent
     hashed: xxhash.xxh3_128 | None = None  # what `sink` was given
+    span: range | None = None  # the bytes that are read, if not all
     upload: Upload | None = None  # of which it is one exchange
 
 
@@ -51,7 +52,7 @@ class Steps:
         self._written = job.written[job.process] if job.process < len(job.written) else 0
         self._next = self._written
         self._again: list[int] = []  # numbers whose object could not be written
-        self._unused = list(range(self._written))  # that nobody uses now; of a mixed load, where some are deleted
+        self._unused = list(range(self._written))  # that nobody uses now in a mixed load, or has read `once`
         self._uppers: list[int] = []  # how many objects there are up to each process
         for count in job.written:
             self._uppers.append(count + (self._uppers[-1] if self._uppers else 0))
@@ -76,6 +77,8 @@ class Steps:
         """None: there is nothing left."""
         operation = self._operation
         if operation not in ("put", "multipart", "delete", "mixed"):
+            if self.phase.once:
+                return self._request(operation, -1, key_of(self.job.process, self._take())) if self._unused else None
             place = math.floor(self._random.random() * self._objects)
             return self._same.get(place) or self._of_any(place)
         if operation == "mixed":
@@ -118,8 +121,11 @@ class Steps:
             return 0
         if request.hashed is not None:
             self.verified += 1
-            right = self._digest(request.key, self.phase.size)
-            if answer.size != self.phase.size or request.hashed.digest() != right:
+            if (span := request.span) is not None:
+                right = len(span), self._content.digest(request.key, span.stop, start=span.start)
+            else:
+                right = self.phase.size, self._digest(request.key, self.phase.size)
+            if (answer.size, request.hashed.digest()) != right:
                 self.mismatches += 1
         return answer.size
 
@@ -149,13 +155,11 @@ class Steps:
                 self._turn_into(found, next(found.upload))
             case "get":
                 found.head = self._read("GET", key)
-                if self.phase.verify:
-                    found.hashed = xxhash.xxh3_128()
-                    found.sink = found.hashed.update
             case "range":
                 length = self.phase.range_size or max(1, size // 8)
                 start = self._random.randrange(max(1, size - length + 1))
                 found.head = self._read("GET", key)[:-2] + b"Range: bytes=%d-%d\r\n\r\n" % (start, start + length - 1)
+                found.span = range(start, start + length)
             case "head":
                 found.head, found.bodyless = self._read("HEAD", key), True
             case "missing":
@@ -168,6 +172,9 @@ class Steps:
                 found.head, found.keep = self._list(("prefix", above), ("delimiter", "/")), True
             case _:
                 found.head = self._head("DELETE", self._path(key))
+        if self.phase.verify and operation in ("get", "range"):
+            found.hashed = xxhash.xxh3_128()
+            found.sink = found.hashed.update
         return found
 
     def _turn_into(self, request: Request, exchange: Exchange) -> None:

@@ -105,7 +105,7 @@ def _add_load_flags(part: argparse.ArgumentParser) -> None:
                       "as the connections can); of repair: GETs beside it (default: none)")  # fmt: skip
     part.add_argument("--header", action="append", default=[], metavar="'NAME: VALUE'",
                       help="for each request, such as 'Connection: close'; may be given several times")  # fmt: skip
-    part.add_argument("--verify", action="store_true", help="compare the digest of every object that is read whole")
+    part.add_argument("--verify", action="store_true", help="compare the digest of every object and range that is read")
     part.add_argument("--picture", type=Path, metavar="FILE", help="draw the result (svg, png, pdf)")
 
 

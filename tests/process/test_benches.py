@@ -35,7 +35,8 @@ def test_targets_are_measured_while_nodes_are_killed(capsys: pytest.CaptureFixtu
 @pytest.mark.long
 def test_a_row_is_measured_on_each_server(capsys: pytest.CaptureFixture[str]) -> None:
     assert rivals.main([*SHORT, "--servers", "objstore,uncached", "--only", "get 1MiB"]) == 0
-    head, row, *_ = capsys.readouterr().out.splitlines()
+    head, row, first, *_ = capsys.readouterr().out.splitlines()
+    assert first.startswith("first get 1MiB") and first.count("(") == 2
     assert head.split()[-2:] == ["objstore", "uncached"] and row.startswith("get 1MiB") and row.count("(") == 2
 
 
@@ -69,7 +70,7 @@ def test_a_narrow_link_is_measured_beside_what_it_carries(capsys: pytest.Capture
         pass  # or it is skipped
     assert network.main(["gateway", "--only", "8MiB", "--seconds", "5", "--json"]) == 0
     figures = json.loads(capsys.readouterr().out)["figures"]
-    assert [(one["what"][:3], round(one["of"])) for one in figures] == [("get", 120), ("put", 80)]
+    assert [(one["what"][:3], round(one["of"])) for one in figures] == [("get", 120), ("ran", 120), ("put", 80)]
     assert all(one["value"] > 0 for one in figures)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from itertools import islice
 
 import msgspec
 import pytest
@@ -50,6 +51,11 @@ def test_so_many_reads_are_shared_and_only_those_that_are_always_the_same(
     assert sum(times > 1 for times in Counter(map(id, asked)).values()) == shared
 
 
+def test_first_reads_end_when_each_object_has_had_one() -> None:
+    asked = islice(iter(steps(once=True).next, None), 10)
+    assert sorted(request.key for request in asked) == [key_of(0, number) for number in range(3)]
+
+
 def test_a_range_lies_inside_of_its_object() -> None:
     found = steps(operation="range", range_size=500)
     for _ in range(200):
@@ -81,6 +87,17 @@ def test_wrong_bytes_of_the_right_length_are_a_mismatch() -> None:
         request.sink(memoryview(body[: len(body) - len(damage)] + damage))
         assert found.take(request, Answer(200, size=20_000)) == 20_000
     assert (found.verified, found.mismatches) == (2, 1)
+
+
+@pytest.mark.parametrize("shift", [0, 1])
+def test_a_range_from_another_place_is_a_mismatch(shift: int) -> None:
+    found = steps(operation="range", range_size=500, verify=True)
+    request = found.next()
+    assert request is not None and request.sink is not None
+    start = int(request.head.partition(b"bytes=")[2].partition(b"-")[0]) + shift
+    request.sink(memoryview(b"".join(Content(JOB.seed).pieces(request.key, 20_001))[start : start + 500]))
+    found.take(request, Answer(206, size=500))
+    assert (found.verified, found.mismatches) == (1, shift)
 
 
 def test_a_mixed_load_reads_what_nobody_else_uses() -> None:
