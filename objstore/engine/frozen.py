@@ -21,7 +21,7 @@ from objstore.model.limits import KIB
 from objstore.ports import Buffer
 
 BYTES_MIN: Final = 512 * KIB  # less is not worth two descriptors
-PART_BYTES_MIN: Final = 256 * KIB  # less is copied more quickly, in one write with what comes before it
+PART_BYTES_MIN: Final = 256 * KIB  # less is copied, and leaves in one write with what comes before it
 
 
 class Frozen(mmap.mmap):
