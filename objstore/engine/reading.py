@@ -77,6 +77,7 @@ class BlobReader:
         self._emptying: asyncio.TimerHandle | None = None
         self._reports: set[asyncio.Task[None]] = set()
         self._fills: set[asyncio.Task[Any]] = set()
+        self._is_closed = False
         self._long_reads = 0  # of more than a batch
         self._wide_bytes = 0  # what the fetches that they hold have beyond a batch each
         self._in_time = 0  # bytes that a fetch would bring in WIDE_S, by the last one of a batch or more
@@ -247,7 +248,7 @@ class BlobReader:
         length = min(batch_bytes, source.shape.length - begin)
         is_wanted = self._cache.wants_whole(batch, length, now, end - start)
         self._empty_later()
-        if is_wanted and batch not in self._coming and len(self._fills) < FILLS_MAX:
+        if is_wanted and batch not in self._coming and len(self._fills) < FILLS_MAX and not self._is_closed:
             fill = self._begin(self._source(blob, segment), begin, begin + length)
             self._fills.add(fill)
             fill.add_done_callback(partial(self._filled, batch))
@@ -296,6 +297,7 @@ class BlobReader:
             return  # quarantined now, or the node is away: scrub and repair will see
 
     async def close(self) -> None:
+        self._is_closed = True
         if self._emptying is not None:
             self._emptying.cancel()
         tasks = [*self._reports, *self._fills]

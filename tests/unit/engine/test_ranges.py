@@ -96,6 +96,22 @@ def test_who_has_much_more_to_send_is_not_slow_for_that(with_shards: Any) -> Non
     with_shards(case)
 
 
+@pytest.mark.parametrize(("offset", "usual_s", "takes_parity"), [(0, 0.5, True), (1, 0.0, True), (1, 0.5, False)])
+def test_on_a_full_network_a_range_waits_rather_than_take_more_of_it(
+    with_shards: Any, offset: int, usual_s: float, takes_parity: bool
+) -> None:
+    async def case(rig: Rig, shards: Shards) -> None:
+        topology, backlog, now = shards.peers.topology, rig.reader._backlog, asyncio.get_running_loop().time()
+        owners = topology.data_owners(topology.partition_of_blob(rig.blobs[0].id, 0))
+        for node in owners * 20:
+            backlog.end(node, backlog.begin(node, now - usual_s), now, came=True)
+        backlog.begin(owners[1], now - 0.5)
+        await rig.read(offset, 4 * CELL)
+        assert any(shard >= 4 for shard, _ in shards.asked) == takes_parity
+
+    with_shards(case)
+
+
 async def walk(rig: Rig, step: int, end: int = SIZE) -> int:
     """Bytes that came from nodes."""
     before = rig.reader.sources["nodes"]
@@ -144,6 +160,8 @@ def test_fills_are_few_and_end_with_their_reader(with_rig: Callable[[Case], None
         fills = list(rig.reader._fills)
         await rig.reader.close()
         assert [fill.cancelled() for fill in fills] == [True] * reading.FILLS_MAX
+        await asyncio.gather(*[rig.read(at + CELL, 10) for at in range(0, SEGMENT, BATCH)])
+        assert not rig.reader._fills
 
     with_rig(case)
 
