@@ -61,8 +61,8 @@ class Pace:
             self._budget_changed.set()
             self._budget_changed = asyncio.Event()
 
-    def observe(self, request: Request, size: int, seconds: float) -> None:
-        self._throttle.observe(self._clock.monotonic(), (type(request), size.bit_length()), seconds)
+    def observe(self, node: NodeId, request: Request, size: int, seconds: float) -> None:
+        self._throttle.observe(self._clock.monotonic(), (type(request), size.bit_length()), seconds, node)
 
     def hear(self, node: NodeId, stats: NodeStatsReply) -> None:
         self._throttle.hear(self._clock.monotonic(), (node, stats.boot), stats.client_calls)
@@ -214,11 +214,11 @@ class Timed:
         try:
             reply, data = await self._calls.call(node, request, payload, timeout_s=timeout_s)
         except DeadlineExceeded:
-            self._pace.observe(request, len(payload), self._clock.monotonic() - began)
+            self._pace.observe(node, request, len(payload), self._clock.monotonic() - began)
             raise
         except Unreachable:
             raise  # at once, or when a connection broke: says nothing of how busy it is
-        self._pace.observe(request, len(payload) + len(data), self._clock.monotonic() - began)
+        self._pace.observe(node, request, len(payload) + len(data), self._clock.monotonic() - began)
         if isinstance(reply, NodeStatsReply):
             self._pace.hear(node, reply)
         return reply, data

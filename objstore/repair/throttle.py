@@ -1,10 +1,10 @@
 """How much repair may do at once: foreground first, and what is left over is used. Pure: `now` is given.
 
 A delay-based controller (as LEDBAT, with the decrease of AIMD). Every call that repair makes to a node is a sample;
-what it took above the least that such a call ever took is time spent in queues. While the median of these delays
-stays below a target the window (operations in flight) grows, above it the window shrinks. Alone, repair fills the
-queues up to the target, so the machines are busy; when clients fill them, repair gives way, down to a floor. The
-fewer losses the data survive, the more delay is put up with and the higher is the floor.
+what it took above the least that such a call ever took is time spent in queues, unless its node is far. While the
+median of these delays stays below a target the window (operations in flight) grows, above it the window shrinks. Alone,
+repair fills the queues up to the target, so the machines are busy; when clients fill them, repair gives way, down to a
+floor. The fewer losses the data survive, the more delay is put up with and the higher is the floor.
 
 Whether somebody would notice is no guess: nodes count the calls that clients wait for. While there are some, queues
 that repair makes itself are not welcome either, and the target is a small part of what it is otherwise. Unless nothing
@@ -36,6 +36,7 @@ OPEN_TARGET = 8.0  # times TARGET_S, when nothing more may be lost
 HELD_BACK_BELOW = 2.0
 CLIENTS_TARGET = 0.02  # times the target, while clients are under way
 NOISE_S = 0.0002  # a delay that tells of no queue, however short the call
+FAR_S = 0.0015  # a node that has answered sooner is near
 WEIGHT_MIN = 0.125  # of an operation, however small it is
 CALLS_IN_FLOOR = 4 / WEIGHT_MIN  # each has some four under way
 CLIENTS_CALLS_MIN = 2  # of a node, between two of its reports
@@ -65,6 +66,7 @@ class Throttle:
     def __init__(self) -> None:
         self.window = WINDOW_START
         self._bases: defaultdict[Hashable, Base] = defaultdict(Base)
+        self._trips: defaultdict[Hashable, Base] = defaultdict(Base)  # by node: some calls give it nothing to do
         self._samples: deque[tuple[float, float, float]] = deque()  # (when, seconds, base)
         self._stepped_at = float("-inf")
         self._delay_s = 0.0
@@ -73,10 +75,13 @@ class Throttle:
         self._heard: deque[tuple[float, int]] = deque()  # (when, more calls of clients)
         self.among_clients = False  # as of the last step
 
-    def observe(self, now: float, kind: Hashable, seconds: float) -> None:
-        """A call of this kind took so long. Calls of one kind take the same when nothing is in their way."""
-        base = self._bases[kind].add(now, seconds)
-        self._samples.append((now, seconds, base))
+    def observe(self, now: float, kind: Hashable, seconds: float, node: Hashable = None) -> None:
+        """A call of this kind took so long. When nothing is in their way those of one kind take the same, to nodes
+        that are about as far; and up to a round trip more, over which TCP spreads their bytes."""
+        trip_s = 0.0 if node is None else self._trips[node].add(now, seconds)
+        distance = int(trip_s / FAR_S).bit_length()
+        base = self._bases[kind, distance].add(now, seconds)
+        self._samples.append((now, seconds, min(base + trip_s, seconds) if distance else base))
 
     def hear(self, now: float, node: Hashable, calls: int) -> None:
         """So many calls of clients this node has had since it was started."""

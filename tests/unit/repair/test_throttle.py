@@ -66,6 +66,21 @@ class Machines:
         return done * SERVICE_S / SERVERS / seconds, sum(waits) / len(waits)
 
 
+@pytest.mark.parametrize("trips_s", [(0.0003,) * 3, (0.0003, 0.02, 0.02), (0.002, 0.02, 0.08), (0.02,) * 3])
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_distance_is_no_queue_and_hides_none(trips_s: tuple[float, ...], is_queued: bool) -> None:
+    throttle = Throttle()
+    for node, trip_s in enumerate(trips_s):
+        throttle.observe(0, "stats", trip_s, node)
+        throttle.observe(0, "read", trip_s + 0.001, node)
+    for now in range(30):
+        throttle.hear(now, "n1", 1000 * now)
+        for node, trip_s in enumerate(trips_s):
+            throttle.observe(now, "read", 2 * trip_s + 0.003 if is_queued else 1.5 * trip_s + 0.001, node)
+        throttle.step(now, margin=2, in_use=throttle.window)
+    assert throttle.window <= FLOOR if is_queued else throttle.window == WINDOW_MAX
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_repair_alone_uses_what_there_is_and_gives_way_to_clients(seed: int) -> None:
     machines = Machines(seed)
@@ -301,7 +316,7 @@ def test_operations_are_small_while_clients_are_under_way_unless_the_operator_wa
         pace.hear(NodeId("n1"), stats)
         pace.hear(NodeId("n1"), msgspec.structs.replace(stats, client_calls=100_000))
         for _ in range(6):
-            pace.observe(NodeStats(), 0, 0.01)
+            pace.observe(NodeId("n1"), NodeStats(), 0, 0.01)
             pace.step(2)
             await asyncio.sleep(0.5)
         assert pace.weight_of_job(100) == 1
