@@ -4,10 +4,14 @@ INV-8: an object whose write was acknowledged is never in a deleted bucket. Dele
 looks whether it is empty, then removes it if the mark is still there. A writer commits its object, then reads
 the bucket: no mark, then the deleter's look comes after the commit and finds the object; a mark, then the
 writer takes it away (its object proves the bucket not empty) and the deleter gives up; gone or another id,
-then the write is refused. No clocks are compared. The writer's reads are shared by all writes that wait, or
+then the write is refused. No clocks are compared. The writer's reads are shared by writes that
 were committed before they began: that order within one process is told by its monotonic clock.
 A rename looks in the same way before the old key lets go of the object (objstore/engine/moving.py): the deleter's look
 is not one moment, and could come to the new key too early and to the old one too late.
+
+INV-37: what is read in a bucket need not wait for the look at it. No id comes back: so one that had the name before a
+request came, and has it at a look afterwards, had it all the time between. A read that comes later still is as one
+that has waited.
 
 Uploads die with their bucket, and a refused write leaves its object behind. The change that removes the bucket puts
 its id on the name's list of ended ones: that is the proof by which garbage collection takes all of it away
@@ -19,16 +23,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from math import inf
-from typing import Generic, TypeVar
+from typing import TypeAlias, TypeVar
 
 import msgspec
 
 from objstore.engine.many import bodies_of
 from objstore.engine.registers import Registers
+from objstore.engine.tasks import leave
 from objstore.engine.types import BucketEntry, BucketInfo
-from objstore.model.errors import BucketAlreadyExists, BucketNotEmpty, NoSuchBucket
+from objstore.model.errors import BucketAlreadyExists, BucketNotEmpty, NoSuchBucket, ObjstoreError
 from objstore.model.ids import SYSTEM_BUCKET, BucketId, uuid7
 from objstore.model.limits import BUCKET_SHARDS
 from objstore.model.records import BucketState, ListEntry, RegisterKey, Space, Value, decode, encode
@@ -38,6 +43,9 @@ from objstore.register.change import Outcome, body_of
 ENABLED = "Enabled"  # of a bucket whose versions are kept
 CACHE_S = 2.0  # how long a bucket is taken from memory; commits are checked against the register all the same
 
+T = TypeVar("T")
+Asked: TypeAlias = asyncio.Future[BucketState | None]
+
 
 @dataclass(slots=True)
 class _Known:
@@ -45,8 +53,7 @@ class _Known:
     state: BucketState
     info: BucketInfo
     raw: bytes | None  # the register that says so: most reads find it again
-    answer: asyncio.Future[BucketState | None] | None = None  # of the last look that had nothing to wait for,
-    asked_at: float = -inf  # ... and when that began
+    answer: Asked  # that has `state`
 
 
 class Buckets:
@@ -55,8 +62,8 @@ class Buckets:
         self._clock = clock
         self._random = random
         self._cache: dict[str, _Known] = {}
-        # Only of those who wait: anybody may ask for any name.
-        self._confirmations: dict[str, _Shared[BucketState | None]] = {}
+        self._waiting: dict[str, list[Asked]] = {}  # for a look that has not begun
+        self._looks: set[asyncio.Task[None]] = set()
 
     async def create(
         self, name: str, *, owner: str = "", versioning: str = "", config: Mapping[str, bytes] | None = None
@@ -126,26 +133,64 @@ class Buckets:
         self._learn(bucket.name, now, value)
         return self.peek(bucket.name) is bucket
 
-    def ask(self, name: str, since: float = inf) -> asyncio.Future[BucketState | None]:
+    def ask(self, name: str, since: float = inf) -> Asked:
         """For the bucket as it is at some moment from now on, or after `since` (monotonic seconds) if that is past: one
         look then serves all writes that came, or were committed, together. See `told` and `leave`."""
         known = self._cache.get(name)
-        if known is not None and known.answer is not None and known.asked_at > since:
+        if known is not None and known.until > since + CACHE_S:
             return known.answer
-        now = self._clock.monotonic()
+        now, answer = self._clock.monotonic(), _new_answer()
         if (value := self._registers.peek(bucket_key(name))) is not None:
-            answer: asyncio.Future[BucketState | None] = asyncio.get_running_loop().create_future()
             answer.set_result(self._learn(name, now, value))
-            if (known := self._cache.get(name)) is not None:
-                known.answer, known.asked_at = answer, now
-            return answer
-        shared = self._confirmations.get(name)
-        if shared is None:
-            shared = _Shared(lambda: self._read(name), lambda: self._confirmations.pop(name))
-            self._confirmations[name] = shared
-        return shared.run()
+        elif name in self._waiting:
+            self._waiting[name].append(answer)
+        else:
+            self._waiting[name] = [answer]
+            self._looks.add(look := asyncio.create_task(self._look(name)))
+            look.add_done_callback(self._looks.remove)
+        return answer
 
-    async def told(self, name: str, asked: asyncio.Future[BucketState | None]) -> BucketState:
+    async def _look(self, name: str) -> None:
+        """For all who have asked until it begins, and no longer than one of them waits."""
+        waiting, look = self._waiting.pop(name), asyncio.current_task()
+        assert look is not None
+        asyncio.gather(*waiting, return_exceptions=True).add_done_callback(partial(_give_up, look))
+        del look  # if it is cancelled it holds this frame
+        try:
+            state = await self._read(name)
+        except Exception as error:  # noqa: BLE001  it is theirs
+            for one in waiting:
+                if not one.done():
+                    one.set_exception(error)
+        else:
+            for one in waiting:
+                if not one.done():
+                    one.set_result(state)
+        finally:
+            for one in waiting:
+                one.cancel()  # unless it has its answer
+
+    async def reading(self, name: str, read: Callable[[BucketId], Awaitable[T]]) -> tuple[BucketState, T]:
+        """As `get` with `fresh` and then `read`, in the time of one of them (INV-37). `read` changes nothing, and may
+        run twice."""
+        guess, asked = self.cached(name), self.ask(name)
+        try:
+            if guess is not None and not asked.done():
+                try:
+                    found = await read(guess.id)
+                except ObjstoreError:
+                    if (await self.told(name, asked)).id == guess.id:
+                        raise
+                else:
+                    if (bucket := await self.told(name, asked)).id == guess.id:
+                        return bucket, found
+            bucket = await self.told(name, asked)
+        finally:
+            leave(asked)
+            del asked  # it holds the error that it raised, and that one this frame
+        return bucket, await read(bucket.id)
+
+    async def told(self, name: str, asked: Asked) -> BucketState:
         state = await asked
         if state is None:
             raise NoSuchBucket(f"bucket {name!r} does not exist")
@@ -240,13 +285,16 @@ class Buckets:
         if state is None:
             self._cache.pop(name, None)
         else:
-            self._cache[name] = _Known(until, state, bucket_info(name, state), raw)
+            known = self._cache[name] = _Known(until, state, bucket_info(name, state), raw, _new_answer())
+            known.answer.set_result(state)
 
 
-def leave(asked: asyncio.Future[BucketState | None]) -> None:
-    """Nobody waits for it any more; an error that it has is nobody's."""
-    if not asked.cancel() and not asked.cancelled():
-        asked.exception()
+def _give_up(look: asyncio.Task[None], _: object) -> None:
+    look.cancel()
+
+
+def _new_answer() -> Asked:
+    return asyncio.get_running_loop().create_future()
 
 
 def bucket_info(name: str, state: BucketState) -> BucketInfo:
@@ -294,62 +342,3 @@ def _written(state: BucketState, result: bytes = b"") -> Outcome:
 @lru_cache(1024)  # each write asks twice
 def bucket_key(name: str) -> RegisterKey:
     return RegisterKey(SYSTEM_BUCKET, Space.BUCKET, name.encode())
-
-
-HELD_UP_S = 0.5  # for how long a read of a bucket may keep the next one waiting
-T = TypeVar("T")
-
-
-class _Shared(Generic[T]):
-    """Runs one coroutine at a time for all callers; who comes while it runs shares the run after it.
-
-    So every answer comes from a run that began after its caller asked. A run that takes long, as one that fails for
-    want of a majority, does not hold up the next: a request would have to wait for two time-outs.
-    `ended` is called when nobody waits any more.
-    """
-
-    def __init__(self, work: Callable[[], Awaitable[T]], ended: Callable[[], object]) -> None:
-        self._work = work
-        self._ended = ended
-        self._running: asyncio.Task[None] | None = None  # the latest
-        self._waiting: list[asyncio.Future[T]] = []  # for the next
-        self._patience: asyncio.TimerHandle | None = None
-
-    def run(self) -> asyncio.Future[T]:
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[T] = loop.create_future()
-        self._waiting.append(answer)
-        if self._running is None:
-            self._begin()
-        elif self._patience is None:
-            self._patience = loop.call_later(HELD_UP_S, self._begin)
-        return answer
-
-    def _begin(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
-        waiting, self._waiting = self._waiting, []
-        self._running = asyncio.create_task(self._answer(waiting))
-
-    async def _answer(self, waiting: list[asyncio.Future[T]]) -> None:
-        """Whoever waited may have gone."""
-        try:
-            result = await self._work()
-        except Exception as error:  # noqa: BLE001  it is theirs
-            for one in waiting:
-                if not one.done():
-                    one.set_exception(error)
-        else:
-            for one in waiting:
-                if not one.done():
-                    one.set_result(result)
-        finally:
-            for one in waiting:
-                one.cancel()  # unless it has its answer
-            if self._running is asyncio.current_task():
-                self._running = None
-                if self._waiting:
-                    self._begin()
-                else:
-                    self._ended()

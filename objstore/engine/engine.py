@@ -25,6 +25,7 @@ from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
 from objstore.engine.renaming import Renames
 from objstore.engine.renewing import Renewals
+from objstore.engine.uploads import Uploads
 from objstore.engine.uses import Scanning, Storing
 from objstore.engine.watching import Watching
 from objstore.engine.writing import BlobWriter
@@ -57,7 +58,8 @@ class Operations:
         appends = Appends(keys, self._buckets, objects, writer)
         lists = Lists(registers, self._buckets)
         watching = Watching(registers, self._buckets)
-        uploads = Multipart(metered, self._buckets, objects, writer, clock, random)
+        uploads = Uploads(registers, self._buckets)
+        multipart = Multipart(metered, self._buckets, uploads, objects, writer, clock, random)
 
         self.create_bucket = self._buckets.create
         self.get_bucket = self._buckets.info
@@ -80,13 +82,13 @@ class Operations:
         self.listed = Listed(self._buckets, registers.still).get
         self.list_objects = lists.objects
         self.list_versions = lists.versions
-        self.create_upload = uploads.create
-        self.put_part = guarded.put_part(uploads.put_part) if usage is not None else uploads.put_part
+        self.create_upload = multipart.create
+        self.put_part = guarded.put_part(multipart.put_part) if usage is not None else multipart.put_part
         self.list_parts = uploads.list_parts
         self.named_parts = uploads.named_parts
         self.list_uploads = uploads.list_uploads
-        self.complete_upload = guarded.complete(uploads.complete) if usage is not None else uploads.complete
-        self.abort_upload = uploads.abort
+        self.complete_upload = guarded.complete(multipart.complete) if usage is not None else multipart.complete
+        self.abort_upload = multipart.abort
         # what a rename adds under one name it takes away under the other: nothing is counted
         unmetered = ObjectKeys(registers, registers, clock)
         self.rename_object = Renames(registers, unmetered, self._buckets, objects, clock, random).rename

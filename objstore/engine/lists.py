@@ -39,10 +39,12 @@ class Lists:
         after: str = "",
         limit: int = limits.LIST_PAGE_MAX,
     ) -> ObjectPage:
-        bucket = await self._buckets.get(bucket_name, fresh=True)
         lead, start, rollup = prefix.encode(), after.encode(), _rollup(prefix, delimiter)
         first = max(lead, _after_token(start, lead, rollup)) if start else lead
-        return await _page(self._scan(bucket.id, first, lead, limit, rollup), limit, rollup)
+        _, page = await self._buckets.reading(
+            bucket_name, lambda bucket: _page(self._scan(bucket, first, lead, limit, rollup), limit, rollup)
+        )
+        return page
 
     async def versions(
         self,
@@ -57,13 +59,17 @@ class Lists:
         """All versions and delete markers: by key, the newest first.
 
         after_key alone: keys above it; with after_version: also the older versions of that key."""
-        bucket = await self._buckets.get(bucket_name, fresh=True)
         lead, start, rollup = prefix.encode(), after_key.encode(), _rollup(prefix, delimiter)
         first = lead
         if start:
             first = max(lead, start if after_version else _after_token(start, lead, rollup))
-        scan = self._scan(bucket.id, first, lead, limit, rollup)
-        return await self._version_page(scan, bucket.id, limit, rollup, start, after_version)
+
+        async def read(bucket: BucketId) -> VersionPage:
+            scan = self._scan(bucket, first, lead, limit, rollup)
+            return await self._version_page(scan, bucket, limit, rollup, start, after_version)
+
+        _, page = await self._buckets.reading(bucket_name, read)
+        return page
 
     def _scan(self, bucket: BucketId, first: bytes, lead: bytes, limit: int, rollup: Rollup) -> Scan:
         end = after_prefix(lead)

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from itertools import pairwise, takewhile
+from functools import partial
+from itertools import pairwise
 
 import msgspec
 
@@ -21,18 +22,16 @@ from objstore.engine.announcing import announcement
 from objstore.engine.buckets import Buckets
 from objstore.engine.infos import info_of
 from objstore.engine.keystate import attempt_of, made_by, state_of, turned, with_attempt, without_attempts
-from objstore.engine.many import bodies_of
 from objstore.engine.objects import BecameVersioned, Objects
 from objstore.engine.sealing import Unseal
+from objstore.engine.tasks import both, meanwhile
 from objstore.engine.types import (
     ALWAYS,
     ObjectInfo,
     PartInfo,
-    PartPage,
-    UploadEntry,
-    UploadPage,
     WriteCondition,
 )
+from objstore.engine.uploads import Uploads, no_upload, parse_id
 from objstore.engine.uploadstate import ENDED, ended_as, part_key, upload_key
 from objstore.engine.uses import Storing
 from objstore.engine.writing import BlobWriter
@@ -58,12 +57,8 @@ from objstore.model.records import (
     Retired,
     Space,
     UploadState,
-    after_prefix,
     decode,
     encode,
-    part_name,
-    split_upload_name,
-    upload_name,
 )
 from objstore.model.sealed import Sealed
 from objstore.ports import Buffer, Clock, Random
@@ -77,6 +72,7 @@ class Multipart:
         self,
         registers: Storing,
         buckets: Buckets,
+        uploads: Uploads,
         objects: Objects,
         writer: BlobWriter,
         clock: Clock,
@@ -84,6 +80,7 @@ class Multipart:
     ) -> None:
         self._registers = registers
         self._buckets = buckets
+        self._uploads = uploads
         self._objects = objects
         self._writer = writer
         self._clock = clock
@@ -125,9 +122,7 @@ class Multipart:
     ) -> PartInfo:
         """Before the first byte is taken, `admit` may refuse the headers of the upload that the part belongs to, and
         `unseal` is asked for its key."""
-        bucket = await self._buckets.get(bucket_name, fresh=True)
-        upload = _parse_id(upload_id)
-        state = await self._open_upload(bucket.id, key, upload)
+        bucket, upload, state = await self._open(bucket_name, key, upload_id)
         if admit is not None:
             admit(state.headers)
         sealing = unseal(state.sealed) if unseal is not None else None
@@ -144,69 +139,16 @@ class Multipart:
         now = self._clock.wall_ms()
         part = PartState(number, size, stored.md5.hex(), now, headers, stored.blobs, key=key.encode())
         await self._registers.change(part_key(bucket.id, upload, number), _replace_part(part))
-        await self._open_upload(bucket.id, key, upload)  # ended meanwhile: the part does not count
-        await self._buckets.still(bucket_name, bucket.id)
+        # if either has ended meanwhile the part does not count
+        await both(self._uploads.open_state(bucket.id, key, upload), self._buckets.still(bucket_name, bucket.id))
         return PartInfo(number, size, part.etag, now, headers, state.sealed)
 
-    async def list_parts(
-        self, bucket_name: str, key: str, upload_id: str, *, after: int = 0, limit: int = limits.LIST_PAGE_MAX
-    ) -> PartPage:
-        bucket = await self._buckets.get(bucket_name, fresh=True)
-        upload = _parse_id(upload_id)
-        state = await self._open_upload(bucket.id, key, upload)
-        parts = await self._parts(bucket.id, upload, after, limit + 1)
-        shown = [_shown(part) for part in parts[:limit]]
-        truncated = len(parts) > limit and limit > 0
-        return PartPage(state.headers, shown, truncated, shown[-1].number if shown else after, state.sealed)
-
-    async def named_parts(self, bucket_name: str, key: str, upload_id: str, numbers: Sequence[int]) -> PartPage:
-        """As `list_parts`, of these in their order, up to the first that is not there."""
-        bucket = await self._buckets.get(bucket_name, fresh=True)
-        upload = _parse_id(upload_id)
-        state = await self._open_upload(bucket.id, key, upload)
-        shown = [_shown(part) for part in await self._named(bucket.id, upload, numbers)]
-        return PartPage(state.headers, shown, False, 0, state.sealed)
-
-    async def list_uploads(
-        self,
-        bucket_name: str,
-        *,
-        prefix: str = "",
-        delimiter: str = "",
-        after_key: str = "",
-        after_upload: str = "",
-        limit: int = limits.LIST_PAGE_MAX,
-    ) -> UploadPage:
-        """Open uploads by key, then creation. after_key alone: keys above it; with after_upload: also later
-        uploads of that key. A common prefix counts as a key."""
-        bucket = await self._buckets.get(bucket_name, fresh=True)
-        lead, cut = prefix.encode(), delimiter.encode()
-        start = lead
-        if after_key:
-            name = after_key.encode()
-            if after_upload:
-                start = max(lead, upload_name(name, _parse_id(after_upload)) + b"\x00")
-            elif cut and name.startswith(lead) and name[len(lead) :].endswith(cut):
-                start = after_prefix(name)
-            else:
-                start = max(lead, name + b"\x01")
-        scan = self._registers.scan(bucket.id, Space.UPLOAD, start=start, end=after_prefix(lead), expect=limit + 1)
-        page = UploadPage([], [], False, "", "")
-        last = ("", "")
-        while (pair := await scan.next()) is not None:
-            if len(page.uploads) + len(page.prefixes) >= limit:
-                return UploadPage(page.uploads, page.prefixes, limit > 0, *last)
-            raw_key, upload = split_upload_name(pair[0])
-            at = raw_key.find(cut, len(lead)) if cut else -1
-            if at >= 0:
-                common = raw_key[: at + len(cut)]
-                last = (common.decode(), "")
-                page.prefixes.append(last[0])
-                scan.skip_to(after_prefix(common))
-            else:
-                last = (raw_key.decode(), upload.hex())
-                page.uploads.append(UploadEntry(*last, decode(pair[1], ListEntry).modified_ms))
-        return page
+    async def _open(self, bucket_name: str, key: str, upload_id: str) -> tuple[BucketState, bytes, UploadState]:
+        """NoSuchUpload unless it is."""
+        bucket, state = await self._buckets.reading(
+            bucket_name, lambda bucket: self._uploads.open_state(bucket, key, parse_id(upload_id))
+        )
+        return bucket, parse_id(upload_id), state
 
     async def complete(
         self,
@@ -223,16 +165,14 @@ class Multipart:
 
         Several may run at once: those that name the same parts share one attempt, and its operation is applied
         once; others give the attempt before up first. After a condition failed the upload stays as it is."""
-        bucket = await self._buckets.get(bucket_name, fresh=True)
-        upload = _parse_id(upload_id)
-        etag = _joint_etag(parts)
+        look = partial(self._look, key, upload_id, parts)
+        bucket, (state, stored) = await self._buckets.reading(bucket_name, look)
+        upload, etag = parse_id(upload_id), _joint_etag(parts)
         for _ in range(ATTEMPTS_MAX):
-            try:
-                state = await self._upload(bucket.id, key, upload)
-            except NoSuchUpload:
+            if state is None:
                 made = await self._made(bucket.id, key, upload)
                 if made is None or made.etag != etag:
-                    raise
+                    break
                 # it was forgotten long after it had made the object
                 return info_of(bucket_name, key, made, b"", versioned=bool(bucket.versioning))
             if state.status == "aborted":
@@ -269,17 +209,32 @@ class Multipart:
                     )
                 except BecameVersioned:
                     bucket = await self._buckets.get(bucket_name, fresh=True)
+                    state, stored = await look(bucket.id)
                     continue
                 except NoSuchUpload:
-                    if await self._upload(bucket.id, key, upload) == state:
-                        # given up by somebody who has not put another in its place, or made and then replaced
-                        await self._choose(bucket.id, key, upload, state, parts, headers or {}, part_checksums)
-                    continue
-                await self._buckets.confirm(bucket_name, bucket.id)
-                await self._end(bucket.id, key, upload, state, "completed")
-                return await self._result(bucket_name, bucket, key, upload, version)
-            await self._choose(bucket.id, key, upload, state, parts, headers or {}, part_checksums)
-        raise _no_upload(upload_id)
+                    before, (state, stored) = state, await look(bucket.id)
+                    if state is None or state != before:
+                        continue
+                    # given up by somebody who has not put another in its place, or made and then replaced
+                    stored = await self._uploads.named(bucket.id, upload, [number for number, _ in parts])
+                else:
+                    await self._buckets.confirm(bucket_name, bucket.id)
+                    ending = self._end(bucket.id, key, upload, state, "completed")
+                    return (await both(ending, self._result(bucket_name, bucket, key, upload, version)))[1]
+            chosen = _checked(stored, parts)
+            state = await self._choose(bucket.id, key, upload, state, chosen, etag, headers or {}, part_checksums)
+            if state is None:
+                state, stored = await look(bucket.id)
+        raise no_upload(upload_id)
+
+    async def _look(
+        self, key: str, upload_id: str, parts: Sequence[tuple[int, str]], bucket: BucketId
+    ) -> tuple[UploadState | None, list[PartState]]:
+        """The upload; and what is stored of these parts, if they have yet to be chosen."""
+        upload, etag = parse_id(upload_id), _joint_etag(parts)
+        with meanwhile(self._uploads.named(bucket, upload, [number for number, _ in parts])) as stored:
+            state = await self._uploads.find(bucket, key, upload)
+            return state, [] if state is None or state.status in ENDED or state.etag == etag else await stored()
 
     async def _result(
         self, bucket_name: str, bucket: BucketState, key: str, upload: bytes, made: ObjectVersion
@@ -326,75 +281,63 @@ class Multipart:
 
         await self._registers.change(RegisterKey(bucket, Space.OBJECT, key.encode()), change)
 
-    async def _check_parts(self, bucket: BucketId, upload: bytes, named: Sequence[tuple[int, str]]) -> list[PartState]:
-        """The parts that are named, as they are stored. Raises InvalidPart and PartTooSmall."""
-        stored = {part.number: part for part in await self._named(bucket, upload, [number for number, _ in named])}
-        chosen: list[PartState] = []
-        for number, etag in named:
-            part = stored.get(number)
-            if part is None or part.etag != etag.strip('"'):
-                raise InvalidPart(
-                    f"part {number} was not uploaded with ETag {etag}; list the parts to see what is there"
-                )
-            chosen.append(part)
-        for part in chosen[:-1]:
-            if part.size < limits.PART_SIZE_MIN:
-                raise PartTooSmall(f"part {part.number} has {part.size} bytes; all but the last need 5 MiB")
-        return chosen
-
     async def _choose(
         self,
         bucket: BucketId,
         key: str,
         upload: bytes,
         before: UploadState,
-        named: Sequence[tuple[int, str]],
+        chosen: Sequence[PartState],
+        etag: str,
         headers: dict[str, str],
         part_checksums: bytes,
-    ) -> None:
+    ) -> UploadState | None:
         """Fix the parts in the upload's register under a new attempt, the one of `before` given up.
 
-        No effect when that one has made the object, or when the upload has changed since `before`."""
-        chosen = await self._check_parts(bucket, upload, named)
+        No effect when that one has made the object, or when the upload has changed since `before`. Returns the
+        upload as this has left it; None: it has to be read."""
         attempt = Attempt(uuid7(self._clock.wall_ms(), self._random.bytes(10)), upload)
         if not await self._give_up(bucket, key, upload, before, attempt):
-            return
+            return None
 
-        def change(body: bytes) -> Outcome:
-            if not body:
-                raise _no_upload(upload.hex())
-            state = decode(body, UploadState)
-            if (state.status, state.attempt) != (before.status, before.attempt):
-                return Outcome(b"other")
-            fixed = UploadState(
+        def fixed(state: UploadState) -> UploadState:
+            return UploadState(
                 state.key,
                 state.created_ms,
                 {**state.headers, **headers},
                 "completing",
                 tuple(blob for part in chosen for blob in part.blobs),
                 tuple(part.size for part in chosen),
-                _joint_etag(named),
+                etag,
                 attempt.id,
                 tags=state.tags,
                 lock=state.lock,
                 sealed=state.sealed,
                 part_checksums=part_checksums,
             )
-            return Outcome(b"", encode(fixed), encode(ListEntry(0, "", state.created_ms)))
 
-        if await self._registers.change(upload_key(bucket, key.encode(), upload), change) == b"other":
+        def change(body: bytes) -> Outcome:
+            if not body:
+                raise no_upload(upload.hex())
+            state = decode(body, UploadState)
+            if (state.status, state.attempt) != (before.status, before.attempt):
+                return Outcome(b"other")
+            found = b"same" if state == before else b""  # its data key may have been wrapped anew
+            return Outcome(found, encode(fixed(state)), encode(ListEntry(0, "", state.created_ms)))
+
+        found = await self._registers.change(upload_key(bucket, key.encode(), upload), change)
+        if found == b"other":
             await self._withdraw(bucket, key, attempt)
+        return fixed(before) if found == b"same" else None
 
     async def abort(self, bucket_name: str, key: str, upload_id: str) -> None:
         """NoSuchUpload when it has ended already, also when a Complete wins while this runs."""
-        bucket = await self._buckets.get(bucket_name, fresh=True)
-        upload = _parse_id(upload_id)
-        while True:
-            state = await self._upload(bucket.id, key, upload)
-            if state.status in ENDED or not await self._give_up(bucket.id, key, upload, state):
-                raise _no_upload(upload_id)
+        bucket, upload, state = await self._open(bucket_name, key, upload_id)
+        while await self._give_up(bucket.id, key, upload, state):
             if await self._end(bucket.id, key, upload, state, "aborted"):
                 return
+            state = await self._uploads.open_state(bucket.id, key, upload)
+        raise no_upload(upload_id)
 
     async def _end(self, bucket: BucketId, key: str, upload: bytes, before: UploadState, becomes: str) -> bool:
         """End the upload if it is still as in `before`; it is not listed any more."""
@@ -408,40 +351,20 @@ class Multipart:
 
         return await self._registers.change(upload_key(bucket, key.encode(), upload), change) == b"done"
 
-    async def _upload(self, bucket: BucketId, key: str, upload: bytes) -> UploadState:
-        """It has no data; but only what is read with them shares messages and is kept, and it will be read again."""
-        body = body_of(await self._registers.read(upload_key(bucket, key.encode(), upload), with_data=True))
-        if not body:
-            raise _no_upload(upload.hex())
-        return decode(body, UploadState)
 
-    async def _open_upload(self, bucket: BucketId, key: str, upload: bytes) -> UploadState:
-        state = await self._upload(bucket, key, upload)
-        if state.status in ENDED:
-            raise _no_upload(upload.hex())
-        return state
-
-    async def _parts(self, bucket: BucketId, upload: bytes, after: int, limit: int) -> list[PartState]:
-        if limit <= 0 or after >= 0xFFFF:
-            return []
-        found = await self._registers.scan_all(
-            bucket, Space.PART, start=part_name(upload, after + 1), end=after_prefix(upload), limit=limit
-        )
-        return await self._read_parts([RegisterKey(bucket, Space.PART, name) for name, _ in found])
-
-    async def _named(self, bucket: BucketId, upload: bytes, numbers: Sequence[int]) -> list[PartState]:
-        """Without a scan, which always asks nodes: what this process has written it knows."""
-        possible = takewhile(lambda number: 0 < number <= limits.PARTS_MAX, dict.fromkeys(numbers))
-        return await self._read_parts([part_key(bucket, upload, number) for number in possible])
-
-    async def _read_parts(self, keys: Sequence[RegisterKey]) -> list[PartState]:
-        """Up to the first that is not there. None goes while its upload is open."""
-        bodies = await bodies_of(self._registers, keys, with_data=True)
-        return [decode(body, PartState) for body in takewhile(bool, bodies)]
-
-
-def _shown(part: PartState) -> PartInfo:
-    return PartInfo(part.number, part.size, part.etag, part.modified_ms, part.headers)
+def _checked(stored: Sequence[PartState], named: Sequence[tuple[int, str]]) -> list[PartState]:
+    """The parts that are named, as they are stored. Raises InvalidPart and PartTooSmall."""
+    numbered = {part.number: part for part in stored}
+    chosen: list[PartState] = []
+    for number, etag in named:
+        part = numbered.get(number)
+        if part is None or part.etag != etag.strip('"'):
+            raise InvalidPart(f"part {number} was not uploaded with ETag {etag}; list the parts to see what is there")
+        chosen.append(part)
+    for part in chosen[:-1]:
+        if part.size < limits.PART_SIZE_MIN:
+            raise PartTooSmall(f"part {part.number} has {part.size} bytes; all but the last need 5 MiB")
+    return chosen
 
 
 def _joint_etag(named: Sequence[tuple[int, str]]) -> str:
@@ -468,17 +391,3 @@ def _replace_part(part: PartState) -> Callable[[bytes], Outcome]:
         return Outcome(b"", encode(new), encode(ListEntry(part.size, part.etag, part.modified_ms)))
 
     return change
-
-
-def _no_upload(upload_id: str) -> NoSuchUpload:
-    return NoSuchUpload(f"there is no open multipart upload {upload_id}; it was completed, aborted or never made")
-
-
-def _parse_id(upload_id: str) -> bytes:
-    try:
-        raw = bytes.fromhex(upload_id)
-    except ValueError:
-        raise _no_upload(upload_id) from None
-    if len(raw) != 16:
-        raise _no_upload(upload_id)
-    return raw

@@ -10,7 +10,7 @@ import msgspec
 
 from objstore.codec.sealing import INLINE, sealed_size
 from objstore.engine.announcing import Announcement, announcement
-from objstore.engine.buckets import ENABLED, Buckets, leave
+from objstore.engine.buckets import ENABLED, Buckets
 from objstore.engine.conditions import check
 from objstore.engine.exact import ExactReader, whole
 from objstore.engine.infos import info_in, info_of, wanted_version
@@ -37,6 +37,7 @@ from objstore.engine.moving import ObjectKeys
 from objstore.engine.reading import BlobReader
 from objstore.engine.scattering import BlobLabel
 from objstore.engine.sealing import SealedBody, Sealing, unsealed, unsealed_inline
+from objstore.engine.tasks import leave
 from objstore.engine.types import ALWAYS, Deleted, ObjectInfo, WriteCondition
 from objstore.engine.uses import Storing
 from objstore.engine.writing import BlobWriter
@@ -66,6 +67,9 @@ from objstore.model.sealed import BY_CLIENT, Sealed
 from objstore.ports import Buffer, Clock, Random
 from objstore.register.change import Outcome
 
+# A missing key takes a look at its bucket, before or after (`watching`): so many reads after one begin that at once.
+MISSES_FORESEEN = 4
+
 
 class Stored(msgspec.Struct):
     """A body on its way into a register: either inline bytes or a blob. `md5`: of the body, for its ETag."""
@@ -93,6 +97,7 @@ class Objects:
         self._reader = reader
         self._clock = clock
         self._random = random
+        self._to_miss = 0  # of MISSES_FORESEEN
         self.on_event: Callable[[RegisterKey], None] = lambda key: None  # a change has put an event there
 
     async def store(
@@ -328,12 +333,19 @@ class Objects:
     async def head(self, bucket_name: str, key: str, version_id: str | None = None) -> ObjectInfo:
         """The newest version, or the one that is named. NoSuchKey, NoSuchVersion, IsDeleteMarker."""
         bucket = await self._buckets.get(bucket_name)
-        value, state = await self._keys.look(_key(bucket.id, key))
-        if not state.versions:
-            fresh = await self._buckets.get(bucket_name, fresh=True)
-            if fresh.id != bucket.id:  # deleted and made again since it was cached
-                bucket = fresh
-                value, state = await self._keys.look(_key(fresh.id, key))
+        asked = self._buckets.ask(bucket_name) if self._to_miss > 0 else None
+        try:
+            value, state = await self._keys.look(_key(bucket.id, key))
+            self._to_miss = max(0, self._to_miss - 1) if state.versions else MISSES_FORESEEN
+            if not state.versions:
+                fresh = await self._buckets.told(bucket_name, asked or self._buckets.ask(bucket_name))
+                if fresh.id != bucket.id:  # deleted and made again since it was cached
+                    bucket = fresh
+                    value, state = await self._keys.look(_key(fresh.id, key))
+        finally:
+            if asked is not None:
+                leave(asked)
+            del asked  # as in `put`
         return info_in(state, value.data, bucket_name, key, version_id, versioned=bool(bucket.versioning))
 
     async def amend(

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+U = TypeVar("U")
 
 
 async def apart(work: Coroutine[Any, Any, T]) -> T:
@@ -18,6 +20,28 @@ async def apart(work: Coroutine[Any, Any, T]) -> T:
     CancelledError through instead of TimeoutError, and ends a task that nobody has cancelled.
     """
     return await asyncio.create_task(work)
+
+
+async def both(first: Awaitable[T], second: Coroutine[Any, Any, U]) -> tuple[T, U]:
+    """At the same time. Errors are raised as if one came after the other: the second is given up if the first fails."""
+    with meanwhile(second) as result:
+        return await first, await result()
+
+
+@contextmanager
+def meanwhile(work: Coroutine[Any, Any, T]) -> Iterator[Callable[[], Awaitable[T]]]:
+    """It goes on beside the block, and no longer. Gives what to call for its result, if that is needed."""
+    held = [asyncio.create_task(work)]  # by no frame: it would hold the error that it raised, and that the frame
+    try:
+        yield lambda: held[0]
+    finally:
+        leave(held.pop())
+
+
+def leave(awaited: asyncio.Future[Any]) -> None:
+    """Nobody waits for it any more; an error that it has is nobody's."""
+    if not awaited.cancel() and not awaited.cancelled():
+        awaited.exception()
 
 
 class Bell:

@@ -1,10 +1,11 @@
 """Reads of registers that this process has read before: it asks their acceptors whether anything was changed since
 (INV-26, `objstore.register.copies`).
 
-Reads are vouched for in rounds, one after the other. A round asks each acceptor once for all reads that came while the
-last one was under way: the more there are, the less each costs. Whatever goes wrong here, the register is read anew.
+Reads are vouched for in rounds. A round asks each acceptor once for all reads that came while the last one was under
+way: the more there are, the less each costs. But where nodes are far it does not wait for the end of that one, or each
+read would take two round trips. Whatever goes wrong here, the register is read anew.
 
-An acceptor that is late vouches for nothing, and is not asked, until its answer has come. What rests on it is kept
+An acceptor that is late vouches for nothing, and is not asked, until an answer has come. What rests on it is kept
 meanwhile: that answer goes on where the one before ended, and a slow sync should not cost most of all copies.
 
 An acceptor on this machine vouches by its board (INV-29), and no read waits for it. It is asked now and then all the
@@ -29,6 +30,7 @@ from objstore.register.board import lacks
 from objstore.register.copies import BYTES_MAX, Copies, Copy
 from objstore.wire.messages import RegChanged, RegChanges, Reply
 
+WAIT_S = 0.002  # of a read for the end of a round, times those under way: so these are few however long they take
 BEHIND_MAX = 1000  # changes that a node may be ahead of what was heard of it; it does not remember many more
 UNASKED_S = 0.1  # after its board has vouched, an acceptor is asked
 TRUSTED_S = 1.0  # after its last answer, a board counts: a node that hangs may be replaced by a copy of its folder
@@ -61,7 +63,8 @@ class Vouching:
         self._patience_s = patience_s
         self._next: _Round | None = None
         self._late: set[NodeId] = set()  # have not answered a round that is over
-        self._is_busy = False  # a round is under way, or will be at the end of this turn of the loop
+        self._under_way = 0  # rounds
+        self._beginning: asyncio.Handle | None = None  # of the next one, unless another ends before
 
     def keep(
         self,
@@ -109,6 +112,8 @@ class Vouching:
             return None
         ended: asyncio.Future[frozenset[NodeId]] = asyncio.get_running_loop().create_future()
         self._join(nodes).reads.append(ended)
+        if self._beginning is None:
+            self._beginning = asyncio.get_running_loop().call_later(WAIT_S * self._under_way, self._begin)
         if not (await ended).isdisjoint(copy.nodes):
             return None
         return copy.value if self._copies.find(key, tag) is copy else None
@@ -179,15 +184,17 @@ class Vouching:
         joined = self._next
         if joined is None:
             joined = self._next = _Round()
-            if not self._is_busy:
-                self._is_busy = True
-                asyncio.get_running_loop().call_soon(self._begin)
+            if not self._under_way:
+                self._beginning = asyncio.get_running_loop().call_soon(self._begin)
         joined.nodes.update(nodes)
         return joined
 
     def _begin(self) -> None:
-        begun, self._next = self._next, None
+        if self._beginning is not None:
+            self._beginning.cancel()
+        begun, self._next, self._beginning = self._next, None, None
         assert begun is not None
+        self._under_way += 1
         if self._boards is not None:
             self._boards.look_for(begun.nodes)
         begun.began, begun.passed = asyncio.get_running_loop().time(), frozenset(self._late)
@@ -228,6 +235,6 @@ class Vouching:
         for ended in begun.reads:
             if not ended.done():
                 ended.set_result(silent)
-        self._is_busy = self._next is not None
-        if self._is_busy:
+        self._under_way -= 1
+        if self._next is not None:
             self._begin()

@@ -84,7 +84,9 @@ class Copies:
     ) -> None:
         """`value` was reported, or accepted, by all in `marks`, who are a majority; 0: by one who did not say when.
         `best`: a majority that would rather be asked for changes, as soon as all of them have the value."""
-        if key in self._copies:
+        if (old := self._copies.get(key)) is not None:
+            if not is_written and old.tag == tag and old.value == value and old.marks.keys() == marks.keys():
+                return  # else all who wait for that one would read anew, and each replace it under the next
             self.drop(key)
         if is_joint(tag) or not all(marks.values()):
             return
@@ -154,13 +156,14 @@ class Copies:
         return False
 
     def hear(self, node: NodeId, since: int, answer: RegChanged) -> None:
-        """What it says of the changes after the mark `since`, which was `mark_of` it. An answer that does not go on
-        where the last one ended, as one of them came late, proves nothing."""
-        if answer.keys is None or since != self._heard.get(node):
+        """What it says of the changes after the mark `since`, which was `mark_of` it. Answers may overlap, and come in
+        any order; one that leaves a gap behind what was heard proves nothing."""
+        heard = self._heard.get(node, 0)
+        if answer.keys is None or since > heard or since >> COUNT_BITS != heard >> COUNT_BITS:
             self.forget(node)
             return
-        mark = since
-        for key in answer.keys:
+        mark = heard
+        for key in answer.keys[heard - since :]:
             mark += 1
             copy = self._copies.get(key)
             if copy is not None and copy.marks.get(node, mark) < mark:

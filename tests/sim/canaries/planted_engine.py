@@ -150,9 +150,22 @@ CANARIES = (
     Canary(
         "look from before the request",
         BUCKETS,
-        (Edit("known.asked_at > since", "since < inf"),),
+        (
+            Edit(
+                "known.until > since + CACHE_S:\n            return known.answer",
+                "since < inf:\n            return known.answer",
+            ),
+        ),
         "pytest tests/unit/engine/test_shared_looks.py",
         "INV-18: a write goes by a look at its bucket that began before the write was asked for",
+        limit=1,
+    ),
+    Canary(
+        "read in a bucket that is gone",
+        BUCKETS,
+        (Edit("(bucket := await self.told(name, asked)).id == guess.id", "bucket := await self.told(name, asked)"),),
+        "pytest tests/unit/engine/test_buckets.py",
+        "INV-37: a list is of the bucket that a gateway remembers, though another has its name",
         limit=1,
     ),
     Canary(

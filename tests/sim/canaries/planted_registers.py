@@ -269,15 +269,9 @@ CANARIES = (
     Canary(
         "late answer about copies",
         COPIES,
-        (
-            Edit(
-                "if answer.keys is None or since != self._heard.get(node):\n            self.forget(node)\n",
-                "if since != self._heard.get(node):\n            return\n"
-                "        if answer.keys is None:\n            self.forget(node)\n",
-            ),
-        ),
+        (Edit(" or since > heard or ", " or "),),
         "pytest tests/unit/register/test_copies.py",
-        "INV-26: an answer that does not go on where the last one ended counts as if it had named nothing",
+        "INV-26: an answer counts though it leaves a gap behind the last one",
         limit=1,
     ),
     Canary(

@@ -12,7 +12,9 @@ CANARIES = (
         "versioning remembered",
         OBJECTS,
         (
-            Edit("asked = self._buckets.ask(", "remembered, asked = bucket, self._buckets.ask("),
+            Edit(
+                "asked = self._buckets.ask(bucket_name, ", "remembered, asked = bucket, self._buckets.ask(bucket_name, "
+            ),
             Edit("mode = bucket.versioning", "mode = remembered.versioning"),
         ),
         "sim",

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from objstore.engine.buckets import CACHE_S, _Shared
+from objstore.engine.buckets import CACHE_S
 from objstore.engine.engine import Engine
 from objstore.engine.peers import ToldBy
 from objstore.model.errors import NoSuchBucket, QuorumLost
@@ -95,50 +95,75 @@ def test_an_upload_to_a_bucket_that_was_made_anew_elsewhere_is_found(operation: 
     run(main, 4)
 
 
-def test_a_shared_read_that_gets_no_answer_does_not_hold_up_the_next() -> None:
+@pytest.mark.parametrize("what", ["objects", "versions", "uploads", "parts", "after a miss"])
+def test_what_is_read_beside_the_look_at_a_bucket_is_of_the_one_that_has_the_name(what: str) -> None:
+    """INV-37, whether the read in the one that is gone finds something or fails."""
+
     async def main() -> None:
-        loop, begun = asyncio.get_running_loop(), 0
+        async with SimCluster(4, nodes=6) as sim:
+            one, two = sim.engines
+            await made_anew(one, two)
+            upload = await one.create_upload("b", "k", {})
+            assert two.peek_bucket("b") not in (None, one.peek_bucket("b"))
+            two._objects._to_miss = 1
+            read = {
+                "objects": lambda engine: engine.list_objects("b"),
+                "versions": lambda engine: engine.list_versions("b"),
+                "uploads": lambda engine: engine.list_uploads("b"),
+                "parts": lambda engine: engine.list_parts("b", "k", upload),
+                "after a miss": lambda engine: engine.head_object("b", "k"),
+            }[what]
+            assert await read(two) == await read(one)
+            for key in ("k", "l"):
+                await one.delete_object("b", key)
+            await one.delete_bucket("b")
+            with pytest.raises(NoSuchBucket):
+                await read(two)
 
-        async def work() -> int:
-            nonlocal begun
-            begun += 1
-            await asyncio.sleep(5.0)  # until it is given up
-            raise QuorumLost("nobody answers")
-
-        shared = _Shared(work, lambda: None)
-        at = loop.time()
-        found = await asyncio.gather(*(shared.run() for _ in range(20)), return_exceptions=True)
-        assert all(isinstance(one, QuorumLost) for one in found) and begun == 2
-        assert loop.time() - at < 6.0
-
-    run(main, 1)
+    run(main, 4)
 
 
-def test_every_answer_of_a_shared_read_began_after_its_caller_asked() -> None:
+def test_a_look_is_shared_by_those_who_asked_before_it_began_and_waits_for_no_other() -> None:
     """Who joined a read that was already running could be told of a bucket what was true before its own write, and
     would not see the mark of a deleter (INV-8)."""
 
     async def main() -> None:
-        loop = asyncio.get_running_loop()
+        async with SimCluster(4, nodes=6) as sim:
+            engine, now, looks = sim.engines[0], asyncio.get_running_loop().time, []
 
-        async def work() -> float:
-            begun = loop.time()
-            await asyncio.sleep(0.3)
-            return begun
+            async def read(*_: object, **__: object) -> Value:
+                looks.append(now())
+                await asyncio.sleep(5.0)
+                raise QuorumLost("nobody answers")
 
-        shared = _Shared(work, lambda: None)
+            async def ask(delay_s: float) -> None:
+                await asyncio.sleep(delay_s)
+                asked = now()
+                found = await asyncio.gather(*[engine.get_bucket("b") for _ in range(3)], return_exceptions=True)
+                assert {type(one) for one in found} == {QuorumLost} and now() - asked == pytest.approx(5.0)
 
-        async def ask(delay_s: float) -> float:
-            await asyncio.sleep(delay_s)
-            asked = loop.time()
-            begun = await shared.run()
-            assert begun >= asked
-            return begun
+            engine.registers.read = read  # type: ignore[method-assign]
+            await asyncio.gather(*[ask(number * 0.7) for number in range(10)])
+            assert len(looks) == 10
+            for asked in [engine._buckets.ask("b") for _ in range(2)]:
+                await asyncio.sleep(0.1)
+                assert engine._buckets._looks and asked.cancel()
+            await asyncio.sleep(0.1)
+            assert not engine._buckets._looks, "it ends with the last who waits"
 
-        begun = await asyncio.gather(*(ask(number * 0.07) for number in range(40)))
-        assert len(set(begun)) < len(begun), "nothing was shared"
+    run(main, 4)
 
-    run(main, 1)
+
+def test_a_look_that_had_to_wait_serves_what_came_before_it_and_nothing_later() -> None:
+    async def main() -> None:
+        async with SimCluster(4, nodes=6, boards=None) as sim:
+            engine, now = sim.engines[0], asyncio.get_running_loop().time
+            await engine.create_bucket("b")
+            began = now()
+            await engine.get_bucket("b")
+            assert engine._buckets.ask("b", began - 1e-6).done() and not engine._buckets.ask("b", began).done()
+
+    run(main, 4)
 
 
 def test_names_of_buckets_that_somebody_asked_for_are_not_kept() -> None:
@@ -151,7 +176,7 @@ def test_names_of_buckets_that_somebody_asked_for_are_not_kept() -> None:
                 asked = (sim.engines[0].get_bucket(f"b{number}", fresh=False) for _ in range(3))
                 found = await asyncio.gather(*asked, return_exceptions=True)
                 assert all(isinstance(one, NoSuchBucket) for one in found)
-            assert not buckets._confirmations and not buckets._cache
+            assert not buckets._waiting and not buckets._looks and not buckets._cache
 
     run(main, 4)
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from objstore.engine.calls import in_parallel
-from objstore.engine.tasks import apart
+from objstore.engine.tasks import apart, both
 
 
 async def fail(_: object = None) -> None:
@@ -72,5 +72,21 @@ def test_whoever_is_cancelled_waits_until_it_has_ended() -> None:
         with pytest.raises(asyncio.CancelledError):
             await waiting
         assert ended
+
+    asyncio.run(main())
+
+
+def test_of_both_the_first_says_what_went_wrong_and_the_second_does_not_go_on() -> None:
+    async def later() -> None:
+        await asyncio.sleep(0.01)
+        raise KeyError
+
+    async def main() -> None:
+        assert await both(asyncio.sleep(0, 1), asyncio.sleep(0, 2)) == (1, 2)
+        for second in (fail(), asyncio.sleep(60)):
+            with pytest.raises(KeyError):
+                await both(later(), second)
+        await asyncio.sleep(0)
+        assert len(asyncio.all_tasks()) == 1
 
     asyncio.run(main())

@@ -13,7 +13,7 @@ import pytest
 from objstore.engine.peers import Peers
 from objstore.engine.probes import Probes
 from objstore.engine.stragglers import ByWork
-from objstore.engine.vouching import BEHIND_MAX, TRUSTED_S, Vouching
+from objstore.engine.vouching import BEHIND_MAX, TRUSTED_S, WAIT_S, Vouching
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
 from objstore.node.changed import Changed
@@ -78,7 +78,7 @@ def test_who_is_late_vouches_for_nothing_until_he_has_answered_and_then_for_all_
             vouching.keep(key, 4, VALUE, {node: acceptors.changed[node].mark for node in nodes})
         acceptors.slow = {A}
         first = asyncio.create_task(vouching.read(b"same", 4))
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(1.0 - WAIT_S / 2)
         acceptors.changed[A].add(b"changed")  # his answer, which is on its way, does not say so
         assert await vouching.read(b"changed", 4) is None and await first is None
         assert await vouching.read(b"changed", 4) is None and await vouching.read(b"elsewhere", 4) == VALUE
@@ -89,7 +89,26 @@ def test_who_is_late_vouches_for_nothing_until_he_has_answered_and_then_for_all_
     run(main, 1)
 
 
-def test_a_read_does_not_count_an_answer_to_what_was_asked_before_it_began() -> None:
+def test_rounds_that_take_long_overlap_but_are_few() -> None:
+    async def main() -> None:
+        acceptors = Acceptors()
+        vouching = Vouching(cast(Peers, acceptors), lambda: 1.0)
+        vouching.keep(b"key", 4, VALUE, {A: acceptors.changed[A].mark})
+        acceptors.slow, reads = {A}, []
+        for _ in range(200):
+            reads.append(asyncio.create_task(vouching.read(b"key", 4)))
+            await asyncio.sleep(WAIT_S / 4)
+        assert 8 <= len(acceptors.answers) <= 11
+        acceptors.slow = set()
+        for answer in reversed(acceptors.answers):
+            answer()
+        assert set(await asyncio.gather(*reads)) == {VALUE}
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("pause_s", [WAIT_S / 2, 0.1])
+def test_a_read_does_not_count_an_answer_to_what_was_asked_before_it_began(pause_s: float) -> None:
     async def main() -> None:
         acceptors = Acceptors()
         vouching = Vouching(cast(Peers, acceptors), lambda: 1.0)
@@ -101,7 +120,7 @@ def test_a_read_does_not_count_an_answer_to_what_was_asked_before_it_began() -> 
             acceptors.changed[node].add(b"key")
         after = asyncio.create_task(vouching.read(b"key", 4))
         for _ in range(2):  # the first answers are in time, and without that change
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(pause_s)
             answers, acceptors.answers = acceptors.answers, []
             for answer in answers:
                 answer()

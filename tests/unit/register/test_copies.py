@@ -113,17 +113,26 @@ def test_a_node_that_was_started_again_vouches_for_nothing() -> None:
     assert vouched(copies, (A, Changed(2))) is None
 
 
-def test_an_answer_that_does_not_go_on_where_the_last_one_ended_proves_nothing() -> None:
-    """Two questions were under way. The one that was asked first, and answered last, has named the key already."""
-    copies, a = Copies(), Changed(1)
-    copies.keep(KEY, TAG, VALUE, {A: a.mark})
+@pytest.mark.parametrize("order", [1, -1])
+def test_answers_that_overlap_drop_what_either_names_and_no_more(order: int) -> None:
+    copies, a, answers = Copies(), Changed(1), []
+    for key in (KEY, b"early", b"late"):
+        copies.keep(key, TAG, VALUE, {A: a.mark})
     since = copies.mark_of(A)
-    a.add(b"another")
-    early = RegChanged(a.since(since))
-    a.add(KEY)
-    late = RegChanged(a.since(since))
-    copies.hear(A, since, early)
-    copies.hear(A, since, late)
+    for key in (b"early", b"late"):
+        a.add(key)
+        answers.append(RegChanged(a.since(since)))
+    for answer in answers[::order]:
+        copies.hear(A, since, answer)
+    assert not copies.find(b"early", TAG) and not copies.find(b"late", TAG)
+    assert copies.find(KEY, TAG) and copies.mark_of(A) == a.mark
+
+
+@pytest.mark.parametrize("life", [1, 2])
+def test_an_answer_that_leaves_a_gap_or_is_of_another_life_proves_nothing(life: int) -> None:
+    copies, a = Copies(), Changed(2)
+    copies.keep(KEY, TAG, VALUE, {A: a.mark})
+    copies.hear(A, Changed(life).mark + 1, RegChanged([]))
     assert copies.find(KEY, TAG) is None
 
 
