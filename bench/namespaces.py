@@ -1,5 +1,5 @@
-"""A cluster whose processes live in network namespaces of their own, joined by one bridge, so that links can be cut
-or narrowed. For `bench.network`, and for tests.
+"""A cluster whose processes live in network namespaces of their own, joined by one bridge, so that links can be cut,
+narrowed or made long. For `bench.network`, and for tests.
 
 Nothing of it is in the machine's own network: the bridge has a namespace too, and clients enter one
 (`Network.inside`). Packets are lost in silence, as on a broken link, not refused: by taking a port of the bridge
@@ -23,6 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
+from bench import delay
 from objstore.admin import text
 from objstore.admin.collect import observe
 from objstore.admin.snapshot import build
@@ -144,6 +145,29 @@ class Network:
         finally:
             for space, device in ends:
                 run("tc", "-n", space, "qdisc", "delete", "dev", device, "root")
+
+    @contextlib.contextmanager
+    def apart(self, names: Sequence[str], round_trip_s: float) -> Iterator[None]:
+        """These are on a bridge of their own, so far from all others."""
+        link = ("ip", "-n", self._prefix + "hub", "link")
+
+        def move(bridge: str) -> None:
+            for name in names:
+                run(*link, "set", f"p{self._numbers[name]}", "master", bridge)
+
+        command = self.command("hub", sys.executable, "-P", delay.__file__, str(round_trip_s / 2))
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as cable:
+            if cable.stdout is None or not cable.stdout.readline():
+                raise NoNamespaces("no TAP device could be made: that takes /dev/net/tun")
+            run(*link, "add", "far", "up", "type", "bridge")
+            try:
+                for end, bridge in zip(delay.ENDS, ("bridge", "far"), strict=True):
+                    run(*link, "set", end, "master", bridge, "txqueuelen", "10000", "up")
+                move("far")
+                yield
+            finally:
+                move("bridge")
+                run(*link, "delete", "far")
 
     @contextlib.contextmanager
     def blocked(self, *pairs: tuple[str, str]) -> Iterator[None]:

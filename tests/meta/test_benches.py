@@ -20,7 +20,7 @@ TYPED = [
     for block in re.findall(r"^```sh\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
     for line in block.splitlines()
 ] + [shlex.split(words) for words in re.findall(r"`(python -m bench\.[^`]+)`", README)]
-NOT_BENCHES = {"__init__", "figures", "namespaces", "servers"}
+NOT_BENCHES = {"__init__", "figures", "delay", "namespaces", "servers"}
 
 
 def benches() -> set[str]:

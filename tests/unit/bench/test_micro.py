@@ -31,6 +31,7 @@ def test_every_bench_has_its_parameters_here() -> None:
         "repair",
         "idle",
         "choices",
+        "delay",
         "namespaces",
         "network",
         "profile",
