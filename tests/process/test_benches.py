@@ -76,7 +76,7 @@ def test_a_narrow_link_is_measured_beside_what_it_carries(capsys: pytest.Capture
 
 @pytest.mark.long
 def test_nothing_crosses_a_long_link_sooner_than_it_can(capsys: pytest.CaptureFixture[str]) -> None:
-    with own_network([]):
+    with own_network([]) as own, own.apart([], 0.001):
         pass  # or it is skipped
     assert network.main(["distance", "--ms", "50", "--only", "1MiB", "--seconds", "2", "--json"]) == 0
     get, put = json.loads(capsys.readouterr().out)["figures"]
