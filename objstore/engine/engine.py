@@ -27,6 +27,7 @@ from objstore.engine.renaming import Renames
 from objstore.engine.renewing import Renewals
 from objstore.engine.uploads import Uploads
 from objstore.engine.uses import Scanning, Storing
+from objstore.engine.walks import Walks
 from objstore.engine.watching import Watching
 from objstore.engine.writing import BlobWriter
 from objstore.model.cores import Starved, never_starved
@@ -57,7 +58,8 @@ class Operations:
         self._objects = objects = Objects(metered, keys, self._buckets, writer, reader, clock, random)
         appends = Appends(keys, self._buckets, objects, writer)
         lists = Lists(registers, self._buckets)
-        watching = Watching(registers, self._buckets)
+        self._walks = Walks(registers, reader.foresee)
+        watching = Watching(registers, self._buckets, self._walks)
         uploads = Uploads(registers, self._buckets)
         multipart = Multipart(metered, self._buckets, uploads, objects, writer, clock, random)
 
@@ -134,6 +136,7 @@ class Engine(Operations):
 
     async def close(self) -> None:
         await self._reachability.close()
+        await self._walks.close()
         await self.registers.close()
         await self._writer.close()
         await self._reader.close()

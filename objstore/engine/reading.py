@@ -1,4 +1,5 @@
 """Reading blobs: a range is cut into fetches, each out of the cache, from nodes (`gathering`), or that of another read.
+A small blob may have been fetched before it is read (`foreseen`).
 
 A read holds two fetches: the one that it hands out, and the next. A message costs a node the same for one batch as for
 several, so all fetches but the first take several, as far as memory and the speed of the nodes allow.
@@ -23,6 +24,7 @@ from typing import Any, NamedTuple
 from objstore.codec.stripes import shape_for
 from objstore.engine.backlog import Backlog
 from objstore.engine.cache import KEEP_S, REST_S, Batch, BlobCache, cut
+from objstore.engine.foreseen import Foreseen
 from objstore.engine.gathering import SegmentSource
 from objstore.engine.peers import Peers
 from objstore.model import limits
@@ -72,6 +74,8 @@ class BlobReader:
         self._kept_cells = BlobCache(cache_bytes // CELLS_SHARE)  # apart, or ranges at random would crowd out all else
         self._cache = BlobCache(cache_bytes - cache_bytes // CELLS_SHARE)
         self._shares = cache_bytes > 0
+        self._foreseen = Foreseen(peers, lambda blob: self._cache.has((blob.id, 0, 0)))
+        self.foresee = self._foreseen.add
         self._coming: dict[Batch, _Coming] = {}  # whole ones
         self.sources = {"cache": 0, "nodes": 0}  # bytes read from there
         self._emptying: asyncio.TimerHandle | None = None
@@ -85,6 +89,11 @@ class BlobReader:
     async def read(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> AsyncIterator[Buffer]:
         """Bytes [offset, offset+length) of the concatenated blobs. Raises QuorumLost when fewer than k shards
         of a segment can be read."""
+        if blobs and not offset and length == blobs[0].size and (cells := await self._foreseen.take(blobs[0])):
+            self.sources["nodes"] += length
+            for buffer in await self._offer(self._cache, (blobs[0].id, 0, 0), cells, asyncio.get_running_loop().time()):
+                yield buffer
+            return
         coming: list[_Fetch] = []
         self._long_reads += length > BATCH_BYTES
         try:

@@ -166,6 +166,11 @@ class Registers:
         alone = iter(await asyncio.gather(*[self.read(key, with_data=with_data) for key in keys if not found[key]]))
         return [found[key] or next(alone) for key in keys]
 
+    async def read_ahead(self, keys: Sequence[RegisterKey]) -> bool:
+        """One try to have copies of them. False: for most it has failed, or nodes were late."""
+        unknown = {key: self._target(key) for key in keys if not self.recall(key)}
+        return 2 * (await self._shared.many(unknown, with_data=True, is_ahead=True)).count(None) <= len(unknown)
+
     async def settle(self, key: RegisterKey) -> None:
         """Write again what is there, under a ballot above all others. Raises QuorumLost when no majority answers."""
         await self._write(key, _again, self._clock.monotonic() + limits.OPERATION_TIMEOUT_S)

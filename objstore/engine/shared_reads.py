@@ -40,11 +40,13 @@ class SharedReads:
             return self._value(target, None, await self._ask(target, None, with_data=True))
         return value
 
-    async def many(self, wanted: Mapping[RegisterKey, Target], *, with_data: bool) -> list[Value | None]:
-        """Without a task for each, which would cost more than all the rest."""
+    async def many(
+        self, wanted: Mapping[RegisterKey, Target], *, with_data: bool, is_ahead: bool = False
+    ) -> list[Value | None]:
+        """Without a task for each, which would cost more than all the rest. `is_ahead`: see `Copies.keep`."""
         whom = [(target, self._alike(key, target)) for key, target in wanted.items()]
         asked = [(target, alike, self._ask(target, alike, with_data=with_data)) for target, alike in whom]
-        return [self._value(target, alike, await told) for target, alike, told in asked]
+        return [self._value(target, alike, await told, is_ahead) for target, alike, told in asked]
 
     def _alike(self, key: RegisterKey, target: Target) -> Alike | None:
         if self._still is None or key.space != Space.OBJECT:
@@ -56,12 +58,12 @@ class SharedReads:
         nodes = self._majority(target) if alike is None else (alike.teller,)
         return self._batches.read(target, nodes, with_data=with_data)
 
-    def _value(self, target: Target, alike: Alike | None, told: Agreed | None) -> Value | None:
+    def _value(self, target: Target, alike: Alike | None, told: Agreed | None, is_ahead: bool = False) -> Value | None:
         if told is None or (alike is not None and not (self._still and self._still.holds_for(alike, target.key))):
             return None
         if told.marks and self._vouching is not None:
             if alike is None:
-                self._vouching.keep(target.key, target.tag, told.value, told.marks)
+                self._vouching.keep(target.key, target.tag, told.value, told.marks, is_ahead=is_ahead)
             else:
-                self._vouching.keep_unchanged(target.key, target.tag, told.value, alike.marks)
+                self._vouching.keep_unchanged(target.key, target.tag, told.value, alike.marks, is_ahead)
         return told.value

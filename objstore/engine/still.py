@@ -77,6 +77,10 @@ class Still:
         poll = self._last(bucket, space, LIST_WORTH)
         return poll if poll is not None and self.holds(poll) else None
 
+    def is_polled(self, bucket: BucketId, space: Space) -> bool:
+        """So it is read a lot, and its majorities have boards. It need not hold still."""
+        return self._last(bucket, space, 0) is not None
+
     def holds(self, poll: Poll) -> bool:
         """Its majorities have changed nothing in the bucket since."""
         return self._are_unchanged(poll.marks, poll.slot)

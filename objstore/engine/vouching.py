@@ -74,9 +74,10 @@ class Vouching:
         marks: dict[NodeId, int],
         best: tuple[NodeId, ...] = (),
         is_written: bool = False,
+        is_ahead: bool = False,
     ) -> None:
         """See `Copies.keep`."""
-        self._copies.keep(key, tag, value, marks, best, is_written)
+        self._copies.keep(key, tag, value, marks, best, is_written, is_ahead)
         self._listen(marks)
 
     def add(self, key: bytes, marks: dict[NodeId, int], node: NodeId, mark: int, best: tuple[NodeId, ...]) -> None:
@@ -139,9 +140,9 @@ class Vouching:
         self._boards.look_for(owners)
         return False
 
-    def keep_unchanged(self, key: bytes, tag: int, value: Value, marks: Mapping[NodeId, int]) -> None:
+    def keep_unchanged(self, key: bytes, tag: int, value: Value, marks: Mapping[NodeId, int], is_ahead: bool) -> None:
         """As `keep`, where boards have just shown that it was not changed since these marks, however old they are."""
-        self._copies.keep(key, tag, value, self._copies.caught_up(marks))
+        self._copies.keep(key, tag, value, self._copies.caught_up(marks), is_ahead=is_ahead)
 
     def close(self) -> None:
         if self._asking is not None:

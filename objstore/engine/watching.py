@@ -20,6 +20,7 @@ from objstore.engine.movestate import moves_of
 from objstore.engine.moving import object_key
 from objstore.engine.registers import Registers
 from objstore.engine.types import BucketInfo, ObjectInfo
+from objstore.engine.walks import Walks
 from objstore.model.bucketconfig import migration_of
 from objstore.model.errors import NotFound
 from objstore.model.records import RegisterKey
@@ -40,9 +41,10 @@ class Watch(msgspec.Struct, frozen=True, gc=False):
 
 
 class Watching:
-    def __init__(self, registers: Registers, buckets: Buckets) -> None:
+    def __init__(self, registers: Registers, buckets: Buckets, walks: Walks) -> None:
         self._registers = registers
         self._buckets = buckets
+        self._walks = walks
 
     def begin(
         self, bucket_name: str, key: str, version_id: str | None = None, came_at: float = inf
@@ -54,6 +56,7 @@ class Watching:
             return None
         register = object_key(bucket.id, key.encode())
         value = self._registers.peek(register)
+        self._walks.note(register, is_known=value is not None)
         if value is None:
             return None
         state = state_in(value)

@@ -28,6 +28,7 @@ from objstore.wire.messages import RegChanged
 LIFE_BITS: Final = 38  # random ones, above
 COUNT_BITS: Final = 24  # of changes; what is carried into the life makes copies useless, not wrong
 BYTES_MAX: Final = 64 * MIB
+GUEST_SHARE: Final = 4  # beyond one part in so many, guests take the place of each other
 _OBJECTS_BYTES: Final = 700  # what Python needs for a copy besides the bytes in it
 
 
@@ -56,6 +57,8 @@ class Copies:
         self._bytes = 0
         self._turnover = Turnover()
         self._copies: OrderedDict[bytes, Copy] = OrderedDict()  # the oldest first
+        self._guests: OrderedDict[bytes, int] = OrderedDict()  # the weights of some of these, in the same order
+        self._guest_bytes = 0
         self._heard: dict[NodeId, int] = {}  # up to which mark: no copy has changed there before it, but for those gone
 
     def find(self, key: bytes, tag: int) -> Copy | None:
@@ -81,9 +84,11 @@ class Copies:
         marks: dict[NodeId, int],
         best: tuple[NodeId, ...] = (),
         is_written: bool = False,
+        is_ahead: bool = False,
     ) -> None:
         """`value` was reported, or accepted, by all in `marks`, who are a majority; 0: by one who did not say when.
-        `best`: a majority that would rather be asked for changes, as soon as all of them have the value."""
+        `best`: a majority that would rather be asked for changes, as soon as all of them have the value.
+        `is_ahead`: it is about to be wanted, so it gets in where others would not: as a *guest*."""
         if (old := self._copies.get(key)) is not None:
             if not is_written and old.tag == tag and old.value == value and old.marks.keys() == marks.keys():
                 return  # else all who wait for that one would read anew, and each replace it under the next
@@ -96,11 +101,14 @@ class Copies:
                 return
         weight = len(key) + len(value.listing) + len(value.state) + len(value.data) + _OBJECTS_BYTES
         if self._bytes + weight > self._bytes_max and not self._admits(is_written):
-            return
+            if not is_ahead:
+                return
+            self._guests[key] = weight
+            self._guest_bytes += weight
         self._copies[key] = Copy(tag, *value, tuple(marks), marks, weight, is_written)
         self._bytes += weight
         while self._bytes > self._bytes_max:
-            self.drop(next(iter(self._copies)))
+            self.drop(next(iter(self._guests if self._guest_bytes * GUEST_SHARE > self._bytes_max else self._copies)))
 
     def _admits(self, is_written: bool) -> bool:
         """In place of the oldest. What was written is only a guess at what will be read, and gives way to that."""
@@ -133,6 +141,7 @@ class Copies:
         copy = self._copies.pop(key, None)
         if copy is not None:
             self._bytes -= copy.weight
+            self._guest_bytes -= self._guests.pop(key, 0)
 
     def mark_of(self, node: NodeId) -> int:
         """Since when it has to be asked for changes."""

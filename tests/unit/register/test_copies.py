@@ -187,6 +187,18 @@ def test_what_is_read_gets_in_at_once_in_place_of_what_was_written() -> None:
     assert all(copies.find(key, TAG) for key in read)
 
 
+def test_what_is_read_ahead_always_gets_in_and_leaves_room_for_others() -> None:
+    copies, a, value = Copies(bytes_max=200_000), Changed(1), VALUE._replace(data=bytes(1000))
+    read, ahead = ([b"%c%03d" % (kind, number) for number in range(count)] for kind, count in ((1, 116), (2, 200)))
+    for key in read:
+        copies.keep(key, TAG, value, {A: a.mark})
+    for at, key in enumerate(ahead):
+        copies.keep(key, TAG, value, {A: a.mark}, is_ahead=True)
+        assert copies.find(ahead[max(0, at - 25)], TAG)
+    assert all(copies.find(key, TAG) for key in read[-50:])
+    assert sum(bool(copies.find(key, TAG)) for key in read + ahead) < 120
+
+
 def test_at_every_moment_copies_are_what_the_acceptors_hold() -> None:
     """Three acceptors of one register that change it at any time, answers that wait as long as they like."""
     for seed in range(300):
