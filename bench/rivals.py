@@ -6,8 +6,8 @@ with `gateway.cache = "off"`. Each row has a bucket of its own, and reads find t
 these are set up: bench/servers.py. A request that fails ends the bench if it was ours; those of rivals are named.
 However it ends, the rows that are done are shown.
 
-In the rows of *first* reads each round reads no object twice, and our gateway is started anew before it. A range is an
-eighth of its object, from any byte on.
+In the rows of *first* reads each round reads no object twice, and our gateway is started anew before it. A *walk* is
+the same in the order of the keys, as who copies a folder reads. A range is an eighth of its object, from any byte on.
 
 What is written stays as long as its server, tens of GB: so objects below, of and above 1 MiB each have new ones.
 """
@@ -47,11 +47,13 @@ class Row(NamedTuple):
     objects: int = 0  # that it finds
     times: int = 1  # as long as others: in a crowd each request takes seconds
     once: bool = False
+    in_order: bool = False
 
     @property
     def name(self) -> str:
         of = f" of {self.objects:,}" if self.objects else ""
-        return f"{'first ' * self.once}{self.operation} {size_text(self.size)}{of}, {self.connections} at once"
+        how = "walk " if self.in_order else "first " * self.once
+        return f"{how}{self.operation} {size_text(self.size)}{of}, {self.connections} at once"
 
     def phase(self, seconds: float) -> Phase:
         warmup_s = 0.0 if self.once else min(WARMUP_S, seconds) * self.times
@@ -63,6 +65,7 @@ class Row(NamedTuple):
             warmup_s,
             prepared=self.objects,
             once=self.once,
+            in_order=self.in_order,
         )
 
 
@@ -73,10 +76,13 @@ ROWS = (
     Row("head", 4 * KIB, 16, 2000),
     Row("get", 4 * KIB, 16, 4000, once=True),
     Row("head", 4 * KIB, 16, 4000, once=True),
+    Row("head", 4 * KIB, 16, 4000, once=True, in_order=True),
     Row("missing", 4 * KIB, 16, 2000),
     Row("list", KIB, 16, 5000),
     Row("folders", KIB, 16, 5000),
     Row("put", 128 * KIB, 16),
+    Row("get", 128 * KIB, 16, 2000, once=True),
+    Row("get", 128 * KIB, 4, 2000, once=True, in_order=True),
     Row("put", MIB, 16),
     Row("put", MIB, 256, times=4),
     Row("get", MIB, 16, 256),

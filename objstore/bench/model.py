@@ -61,6 +61,7 @@ class Phase(msgspec.Struct, frozen=True):
     rate: float = 0.0  # operations per second, begun when they are due; 0: each when the one before it has ended
     headers: tuple[str, ...] = ()  # that each request has besides, unsigned: "Connection: close"
     once: bool = False  # no object is read twice, with the warm-up: it ends when each process has read what it wrote
+    in_order: bool = False  # of their keys, where they are read `once`; else at random
 
 
 class Job(msgspec.Struct, frozen=True):

@@ -52,7 +52,7 @@ class Steps:
         self._written = job.written[job.process] if job.process < len(job.written) else 0
         self._next = self._written
         self._again: list[int] = []  # numbers whose object could not be written
-        self._unused = list(range(self._written))  # that nobody uses now in a mixed load, or has read `once`
+        self._unused = list(range(self._written))[::-1]  # that nobody uses now in a mixed load, or has read `once`
         self._uppers: list[int] = []  # how many objects there are up to each process
         for count in job.written:
             self._uppers.append(count + (self._uppers[-1] if self._uppers else 0))
@@ -211,7 +211,7 @@ class Steps:
 
     def _take(self) -> int:
         """For one connection alone: what another deletes meanwhile could not be read."""
-        place = self._random.randrange(len(self._unused))
+        place = -1 if self.phase.in_order else self._random.randrange(len(self._unused))
         self._unused[place], self._unused[-1] = self._unused[-1], self._unused[place]
         return self._unused.pop()
 

@@ -37,7 +37,9 @@ def test_every_bench_is_described_and_has_a_command() -> None:
 def test_the_figures_are_those_of_the_targets_and_rows_that_there_are() -> None:
     for what, unit, bound, value in targets.TARGETS.values():
         assert re.search(rf"^{re.escape(what)} +\S+ +{unit} +{bound} +{number(value)} ", README, re.MULTILINE), what
-    assert re.findall(r"^((?:first )?\w+ \d.*? at once) ", README, re.MULTILINE) == [row.name for row in rivals.ROWS]
+    assert re.findall(r"^((?:first |walk )?\w+ \d.*? at once) ", README, re.MULTILINE) == [
+        row.name for row in rivals.ROWS
+    ]
 
 
 @pytest.mark.parametrize("words", TYPED, ids=shlex.join)

@@ -56,6 +56,11 @@ def test_first_reads_end_when_each_object_has_had_one() -> None:
     assert sorted(request.key for request in asked) == [key_of(0, number) for number in range(3)]
 
 
+def test_a_walk_reads_them_in_order() -> None:
+    asked = islice(iter(steps(once=True, in_order=True).next, None), 10)
+    assert [request.key for request in asked] == [key_of(0, number) for number in range(3)]
+
+
 def test_a_range_lies_inside_of_its_object() -> None:
     found = steps(operation="range", range_size=500)
     for _ in range(200):
