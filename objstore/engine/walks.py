@@ -1,7 +1,7 @@
 """Reading ahead for whoever reads objects in the order of their keys: a copy of a folder, a backup, `ls -l` on a mount.
 
 Many registers in one message cost a fraction of as many first reads. What comes are copies like any other (INV-26): a
-wrong guess here wastes work, and can do nothing else.
+wrong guess here wastes work and room, and changes no answer.
 
 Where first reads are many, the names that follow one of them are looked up now and then: a *probe*. They make a *walk*,
 in *blocks*. Registers are read only when clients have asked for a good part of one block, and not for much else
