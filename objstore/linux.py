@@ -29,7 +29,7 @@ _Span = ctypes.c_size_t * 2  # struct iovec
 
 def memory_file(name: str) -> int:
     """The descriptor of a new, empty file in memory, which may be sealed: memfd_create(2). Raises OSError."""
-    return _checked(_libc.memfd_create(name.encode(), _CLOSE_ON_EXEC | _ALLOW_SEALING))
+    return checked(_libc.memfd_create(name.encode(), _CLOSE_ON_EXEC | _ALLOW_SEALING))
 
 
 def seal(descriptor: int, seals: int) -> None:
@@ -45,10 +45,11 @@ def read_cached(descriptor: int, place: bytearray | memoryview, offset: int) -> 
     if hasattr(os, "RWF_NOWAIT"):  # a third of the time
         return os.preadv(descriptor, [place], offset, _NO_WAIT)
     span = _Span(address_of(place) if place else 0, len(place))
-    return _checked(_libc.preadv64v2(descriptor, span, 1, ctypes.c_int64(offset), _NO_WAIT))
+    return checked(_libc.preadv64v2(descriptor, span, 1, ctypes.c_int64(offset), _NO_WAIT))
 
 
-def _checked(result: int) -> int:
+def checked(result: int) -> int:
+    """Of a call that sets errno. Raises OSError."""
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result

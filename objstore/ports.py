@@ -196,13 +196,26 @@ class Transport(Protocol):
 
 
 class Boards(Protocol):
-    """What the nodes of this machine show in shared memory (`objstore.register.board`)."""
+    """What the nodes of this machine show in shared memory (`objstore.register.board`, `objstore.model.places`)."""
 
     def living(self) -> Mapping[NodeId, memoryview]:
         """The boards of nodes that had not ended when this was called; perhaps not of all."""
 
     def look_for(self, nodes: Iterable[NodeId]) -> None:
         """Theirs are wanted, if they are here. Does not wait."""
+
+
+Span: TypeAlias = tuple[bytes, int, int]  # path, offset, length
+SpansTold: TypeAlias = Callable[[Sequence[memoryview] | None, Sequence[float]], None]
+"""The bytes of each, and when they came by the clock of the loop. None: not all were to be had."""
+
+
+class Files(Protocol):
+    """Those of other processes of this machine, to be read only."""
+
+    def read(self, spans: Sequence[Span], told: SpansTold, *, is_direct: bool) -> None:
+        """Does not wait. `told` is called once, not before this returns, and never if a disk hangs; it must not raise.
+        `is_direct`: past the page cache; else it fails unless all is there. Either may fail beside a write."""
 
 
 class Later(msgspec.Struct, frozen=True):

@@ -2,8 +2,8 @@
 
 A node listens on a local socket that is named after it, and hands each caller of its own user two descriptors: the
 memory, and its *lifeline*, one end of a pair of sockets that reads as closed once the node has ended. What is in the
-memory is in `objstore.register.board`. Only on Linux with words of 64 bits; elsewhere, and whenever anything fails
-here, there is no board, and nodes are asked.
+memory is told by its format: `objstore.register.board`, or `objstore.model.places`. Only on Linux with words of 64
+bits; elsewhere, and whenever anything fails here, there is no board, and nodes are asked.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _PEER: Final = struct.Struct("3i")  # process, user and group at the other end
 
 
 @contextlib.contextmanager
-def offered(node: NodeId, format: int, words: int, lock: int) -> Iterator[memoryview | None]:
+def offered(node: NodeId, format: int | str, words: int, lock: int) -> Iterator[memoryview | None]:
     """So many words, all zero, that `LocalBoards` find until the block ends; None if that cannot be.
 
     `lock`: the descriptor that holds the lock of the node's folder."""
@@ -82,7 +82,7 @@ def _offer(stack: contextlib.ExitStack, name: str, words: int, lock: int) -> mem
 class LocalBoards:
     """Implements ports.Boards, where IS_POSSIBLE. Belongs to one event loop."""
 
-    def __init__(self, format: int) -> None:
+    def __init__(self, format: int | str) -> None:
         self._format = format
         self._loop = asyncio.get_running_loop()
         self._boards: dict[NodeId, memoryview] = {}
@@ -147,7 +147,7 @@ class LocalBoards:
         os.close(lifeline)
 
 
-def _name(node: NodeId, format: int) -> str:
+def _name(node: NodeId, format: int | str) -> str:
     return f"\0objstore/board{format}/{node}"
 
 

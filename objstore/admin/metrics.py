@@ -130,7 +130,7 @@ _CATALOGUE = (
         "counter",
         ("gateway",),
         ("source",),
-        "Bytes of objects that were read, from the cache of the gateway or from nodes. Inline ones are in neither.",
+        "Bytes of objects that were read: from the cache, from nodes, or straight from their volumes. Not inline ones.",
     ),
     Metric(
         "objstore_s3_diverted_shards_total",

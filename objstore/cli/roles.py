@@ -117,16 +117,28 @@ async def node(context: Context) -> AsyncIterator[str]:
         yield await _run_node(stack, context, link, disk)
 
 
+def _show_to_gateways(stack: AsyncExitStack, service: NodeService, disk: LocalDisk) -> None:
+    """Of this machine."""
+    from objstore.adapters.boards import offered
+    from objstore.model import places
+    from objstore.register import board
+
+    shared = stack.enter_context(offered(service.id, board.FORMAT, service.board_words, disk.lock()))
+    if shared is not None:
+        service.show_on(shared)
+    words = places.table_bytes(service.stats().fragments) // 8
+    if (table := stack.enter_context(offered(service.id, places.FORMAT, words, disk.lock()))) is not None:
+        service.show_places(table, os.fsencode(disk.root))
+
+
 async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: LocalDisk) -> str:
     from objstore.adapters import crashes, read_around
-    from objstore.adapters.boards import offered
     from objstore.adapters.process import MachineLoad, memory_bytes, starved_s
     from objstore.cli.store import CACHED_SHARE, open_store
     from objstore.node.pace import QUICK_S
     from objstore.node.quarantine import DAY_S, Bounds
     from objstore.node.service import COUNTED, INDEX, TABLES, open_node
     from objstore.node.space import Thresholds
-    from objstore.register import board
 
     section = context.config.node
     is_alone = context.role == "node"  # a process can leave its note in one folder only
@@ -161,9 +173,7 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
         has_share=directory.gives_share,
     )
     stack.push_async_callback(service.close)
-    shared = stack.enter_context(offered(service.id, board.FORMAT, service.board_words, disk.lock()))
-    if shared is not None:
-        service.show_on(shared)
+    _show_to_gateways(stack, service, disk)
     context.exporter.add_node(service)
     service.coordinator_away_ms = lambda: directory.away_ms
     steering = asyncio.create_task(follow(link.coordinator, SCRUB_CONTROL_KEY, partial(_steer_scrub, service)))
@@ -250,6 +260,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
     from objstore.adapters.process import starved_s
     from objstore.cli.migrating import read_through
     from objstore.cli.notifying import deliver_from
+    from objstore.cli.short_circuit import short_circuit
     from objstore.cli.workers import Workers, cache_of_each, workers_of_this_machine
     from objstore.cluster.usage import UsageReader
     from objstore.codec.erasure import available
@@ -275,7 +286,8 @@ async def gateway(context: Context) -> AsyncIterator[str]:
         peers = Peers(directory, link.transport, context.clock)
         boards = stack.enter_context(closing(LocalBoards(board.FORMAT))) if IS_POSSIBLE else None
         starved = partial(starved_s, os.getpid())
-        engine = Engine(peers, context.clock, context.random, usage, cache_bytes, boards, starved, room_bytes)
+        short = short_circuit(stack, peers) if section.short_circuit == "on" else None
+        engine = Engine(peers, context.clock, context.random, usage, cache_bytes, boards, starved, room_bytes, short)
         stack.push_async_callback(engine.close)
         sender = deliver_from(stack, engine, context.config, context.clock)
         read_through(stack, engine, context.config, context.clock, context.random)

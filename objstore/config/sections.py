@@ -115,6 +115,7 @@ class GatewaySection:
     region: str = _key("us-east-1", NAME)
     workers: int = _key(0, count(0, 64))  # 0: by the number of cores
     cache: int = _key(4 * limits.GIB, SIZE_OR_OFF)
+    short_circuit: str = _key("on", one_of("on", "off"))
     domain: str = _key("", DOMAIN)
     proxies: tuple[str, ...] = _key((), NETWORKS)
     stop_notice_s: float = _key(5.0, seconds(0.0))

@@ -160,6 +160,12 @@ class Ticket:
         self._since = asyncio.get_running_loop().time()
         self._keep_if_moved(-1)
 
+    def take_if_free(self) -> bool:
+        """For a short try with a time limit of its own: it never lapses, and says nothing of the line's speed."""
+        if not self.is_wanted and self._line.taken + self.weight <= self._line.room:
+            self.hold(borrowed=False)
+        return self.is_held
+
     async def borrow(self, for_s: float) -> None:
         """For who is going to wait for a client before he takes it. It lapses so long after, whatever others do."""
         await self._wait(again=False, borrows=True)

@@ -63,10 +63,6 @@ class BlobCache:
         self._held.move_to_end(batch)
         return held.buffers or None
 
-    def has(self, batch: Batch) -> bool:
-        """This is no read of it."""
-        return batch in self._held and bool(self._held[batch].buffers)
-
     async def add(self, batch: Batch, buffers: Sequence[Buffer], now: float) -> Sequence[Buffer]:
         """They were just read; nobody may write to them any more. Returns the same bytes: as they are kept, if so."""
         length = sum(map(len, buffers))

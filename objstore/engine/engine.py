@@ -25,6 +25,7 @@ from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
 from objstore.engine.renaming import Renames
 from objstore.engine.renewing import Renewals
+from objstore.engine.short_circuit import ShortCircuit
 from objstore.engine.uploads import Uploads
 from objstore.engine.uses import Scanning, Storing
 from objstore.engine.walks import Walks
@@ -58,7 +59,7 @@ class Operations:
         self._objects = objects = Objects(metered, keys, self._buckets, writer, reader, clock, random)
         appends = Appends(keys, self._buckets, objects, writer)
         lists = Lists(registers, self._buckets)
-        self._walks = Walks(registers, reader.foresee)
+        self._walks = Walks(registers)
         watching = Watching(registers, self._buckets, self._walks)
         uploads = Uploads(registers, self._buckets)
         multipart = Multipart(metered, self._buckets, uploads, objects, writer, clock, random)
@@ -120,10 +121,11 @@ class Engine(Operations):
         boards: Boards | None = None,
         starved_s: Starved = never_starved,
         room_bytes: int = 0,
+        short: ShortCircuit | None = None,
     ) -> None:
         """`cache_bytes`: so much of the data that was read lately is kept in memory. `room_bytes`: see `Registers`."""
         self.peers = peers
-        self._reader = BlobReader(peers, cache_bytes)
+        self._reader = BlobReader(peers, cache_bytes, short)
         self.sources = self._reader.sources
         self._writer = BlobWriter(peers, starved_s)
         self.diverted = self._writer.diverted

@@ -1,5 +1,5 @@
 """Reading blobs: a range is cut into fetches, each out of the cache, from nodes (`gathering`), or that of another read.
-A small blob may have been fetched before it is read (`foreseen`).
+Of nodes on this machine a small one needs only the files (`short_circuit`).
 
 A read holds two fetches: the one that it hands out, and the next. A message costs a node the same for one batch as for
 several, so all fetches but the first take several, as far as memory and the speed of the nodes allow.
@@ -22,11 +22,12 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from objstore.codec.stripes import shape_for
+from objstore.engine.admission import SMALL_BYTES_MAX
 from objstore.engine.backlog import Backlog
 from objstore.engine.cache import KEEP_S, REST_S, Batch, BlobCache, cut
-from objstore.engine.foreseen import Foreseen
 from objstore.engine.gathering import SegmentSource
 from objstore.engine.peers import Peers
+from objstore.engine.short_circuit import ShortCircuit
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import NodeId
@@ -67,17 +68,17 @@ class _Coming(NamedTuple):
 class BlobReader:
     """Reads ranges of blobs. One per process; holder hints live only as long as one read."""
 
-    def __init__(self, peers: Peers, cache_bytes: int = 0) -> None:
+    def __init__(self, peers: Peers, cache_bytes: int = 0, short: ShortCircuit | None = None) -> None:
         """`cache_bytes`: so much of what was read lately is kept."""
         self._peers = peers
+        self._short = short
         self._backlog = Backlog(peers.stragglers.reads)
         self._kept_cells = BlobCache(cache_bytes // CELLS_SHARE)  # apart, or ranges at random would crowd out all else
         self._cache = BlobCache(cache_bytes - cache_bytes // CELLS_SHARE)
         self._shares = cache_bytes > 0
-        self._foreseen = Foreseen(peers, lambda blob: self._cache.has((blob.id, 0, 0)))
-        self.foresee = self._foreseen.add
         self._coming: dict[Batch, _Coming] = {}  # whole ones
-        self.sources = {"cache": 0, "nodes": 0}  # bytes read from there
+        self._trying: set[Batch] = set()  # by `_small`
+        self.sources = {"cache": 0, "nodes": 0} | ({"volumes": 0} if short else {})  # bytes read from there
         self._emptying: asyncio.TimerHandle | None = None
         self._reports: set[asyncio.Task[None]] = set()
         self._fills: set[asyncio.Task[Any]] = set()
@@ -89,9 +90,8 @@ class BlobReader:
     async def read(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> AsyncIterator[Buffer]:
         """Bytes [offset, offset+length) of the concatenated blobs. Raises QuorumLost when fewer than k shards
         of a segment can be read."""
-        if blobs and not offset and length == blobs[0].size and (cells := await self._foreseen.take(blobs[0])):
-            self.sources["nodes"] += length
-            for buffer in await self._offer(self._cache, (blobs[0].id, 0, 0), cells, asyncio.get_running_loop().time()):
+        if blobs and not offset and length == blobs[0].size and (buffers := await self._small(blobs[0])):
+            for buffer in buffers:
                 yield buffer
             return
         coming: list[_Fetch] = []
@@ -117,6 +117,30 @@ class BlobReader:
                     self._wide_bytes -= fetch.wide_bytes
                     fetch.buffers.cancel()
                 await asyncio.gather(*[fetch.buffers for fetch in coming], return_exceptions=True)
+
+    async def _small(self, blob: BlobRef) -> Sequence[Buffer] | None:
+        """All of a blob of one batch, where that needs no fetch and its task."""
+        if not 0 < blob.size <= min(_batch_bytes(blob), blob.segment_size):
+            return None
+        batch, now = (blob.id, 0, 0), asyncio.get_running_loop().time
+        if held := self._cache.find(batch, now()):
+            self.sources["cache"] += blob.size
+            return held
+        if self._short is None or batch in self._trying or batch in self._coming:  # a crowd shares one fetch
+            return None
+        ticket = self._peers.admission.to_read(blob.size)
+        if not ticket.take_if_free():
+            return None
+        self._trying.add(batch)
+        try:
+            cells = await self._short.read(blob, 0, 0, blob.size)
+        finally:
+            self._trying.remove(batch)
+            ticket.give_back()
+        if not cells:
+            return None
+        self.sources["volumes"] += blob.size
+        return await self._offer(self._cache, batch, cells, now())
 
     def peek(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> bytes | None:
         """What `read` would give, as a copy. None: not all of it is in the cache."""
@@ -223,8 +247,7 @@ class BlobReader:
         """Bytes [start, end) of a segment, from nodes; the whole batches among them are offered to the cache."""
         loop, batch_bytes = asyncio.get_running_loop(), _batch_bytes(source.ref)
         began = loop.time()
-        self.sources["nodes"] += end - start
-        buffers = await self._of_nodes(source, start, end)
+        buffers = await self._of_nodes(source, start, end, end - start)
         now = loop.time()
         if end - start >= batch_bytes:
             self._in_time = int((end - start) * WIDE_S / max(now - began, _LEAST_S))
@@ -242,8 +265,7 @@ class BlobReader:
         self, source: SegmentSource, cells: Sequence[_Cell], start: int, end: int
     ) -> Sequence[Buffer]:
         """As `_fetch`; what is offered are these, which hold the bytes."""
-        self.sources["nodes"] += end - start
-        buffers = await self._of_nodes(source, cells[0].start, cells[-1].end)
+        buffers = await self._of_nodes(source, cells[0].start, cells[-1].end, end - start)
         now = asyncio.get_running_loop().time()
         for cell, buffer in zip(cells, buffers, strict=True):
             await self._offer(self._kept_cells, cell.name, [buffer], now)
@@ -272,10 +294,15 @@ class BlobReader:
     def _source(self, blob: BlobRef, segment: int) -> SegmentSource:
         return SegmentSource(self._peers, self._backlog, self._report, blob, segment)
 
-    async def _of_nodes(self, source: SegmentSource, start: int, end: int) -> list[Buffer]:
-        """A buffer for each cell."""
+    async def _of_nodes(self, source: SegmentSource, start: int, end: int, wanted: int) -> list[Buffer]:
+        """A buffer for each cell. `wanted`: so many of these bytes are."""
         with self._peers.admission.to_read(end - start) as ticket:
             await ticket.take()
+            short = self._short if end - start <= SMALL_BYTES_MAX else None  # long downloads gain nothing by it
+            if short and (cells := await short.read(source.ref, source.segment, start, end)):
+                self.sources["volumes"] += wanted
+                return cells
+            self.sources["nodes"] += wanted
             return await source.read(start, end - start, ticket)
 
     async def _offer(self, cache: BlobCache, name: Batch, buffers: Sequence[Buffer], now: float) -> Sequence[Buffer]:

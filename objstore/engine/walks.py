@@ -8,30 +8,26 @@ in *blocks*. Registers are read only when clients have asked for a good part of 
 meanwhile; for each such block no more than two. So nothing is read for who picks a few, or reads at random among more
 than some thousand.
 
-The blobs that these registers name are `foreseen`. All this only where boards vouch for copies: between machines each
-takes a round all the same.
+All this only where boards vouch for copies: between machines each takes a round all the same.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field
-from itertools import chain, compress
+from itertools import compress
 from math import inf
 from typing import Final
 
-from objstore.engine.foreseen import Run
-from objstore.engine.keystate import state_in
 from objstore.engine.listing import Pair
 from objstore.engine.registers import Registers
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BucketId
 from objstore.model.limits import MIB, REGISTERS_AT_ONCE_MAX
-from objstore.model.manifest import BlobRef
 from objstore.model.records import ListEntry, RegisterKey, Space, decode_entries
 
 MANY: Final = 16  # first reads in a second
@@ -61,13 +57,11 @@ class _Walk:
     is_reading: bool = False
 
     def take_due(self) -> list[_Block]:
-        """Those that follow the dense ones. Clients may be at several places, and have a run at each."""
-        due = []
+        """Those that follow the dense ones. Clients may be at several places."""
+        due: list[_Block] = []
         for block in self.dense:
             near = range(block.number, block.number + 1 + LEAD_MAX)
-            for number in [number for number in near if number in self.unread][:2]:
-                due.append(self.unread.pop(number))
-                due[-1].run = block.run
+            due += map(self.unread.pop, [number for number in near if number in self.unread][:2])
         self.dense.clear()
         return due
 
@@ -78,7 +72,6 @@ class _Block:
     number: int
     keys: list[bytes]  # packed: so many tuples would be looked through for cycles, for 20 ms
     light: list[bytes]  # those that are worth it
-    run: Run = field(default_factory=Run)
     reads: int = 0
     since: int = 0  # `Walks._reads` at the first of these
 
@@ -86,10 +79,8 @@ class _Block:
 class Walks:
     """Of one process."""
 
-    def __init__(self, registers: Registers, foresee: Callable[[Run, Iterable[BlobRef]], None]) -> None:
-        """`foresee`: see `Foreseen.add`."""
+    def __init__(self, registers: Registers) -> None:
         self._registers = registers
-        self._foresee = foresee
         self._expected: dict[bytes, _Block] = {}  # each until it is read
         self._blocks: deque[_Block] = deque()  # the oldest first
         self._reads = 0  # first ones
@@ -147,29 +138,18 @@ class Walks:
     async def _read_ahead(self, walk: _Walk) -> None:
         while walk.dense:
             furthest, due = max([block.number for block in walk.dense]), walk.take_due()
-            wanted = [self._unasked(block) for block in due]
-            keys = [*chain(*wanted)]
+            keys = [RegisterKey.unpack(key) for block in due for key in block.light if key in self._expected]
             if keys and (walk.in_vain >= IN_VAIN_MAX or not await self._registers.read_ahead(keys)):
                 self._give_up(walk)
-            for block, its in zip(due, wanted, strict=True):
-                self._foresee(block.run, self._blobs_of(its))
             if walk.last is not None and furthest and walk.named <= furthest + LEAD_MAX + 2:
                 await self._name(walk, SCANNED)
         walk.is_reading = False
-
-    def _unasked(self, block: _Block) -> list[RegisterKey]:
-        return [RegisterKey.unpack(key) for key in block.light if key in self._expected]
 
     def _give_up(self, walk: _Walk) -> None:
         """Nodes fail or are late, or its clients are so many that they outrun this."""
         walk.last = None
         walk.unread.clear()
         self._paused_until = asyncio.get_running_loop().time() + PAUSE_S
-
-    def _blobs_of(self, keys: Iterable[RegisterKey]) -> Iterator[BlobRef]:
-        for key in keys:
-            if (value := self._registers.recall(key)) is not None and not value.data:
-                yield from [one.blobs[0] for one in state_in(value).versions[:1] if len(one.blobs) == 1]
 
     async def _name(self, walk: _Walk, blocks: int) -> None:
         """Up to so many more; where that fails, none ever."""

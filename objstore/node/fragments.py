@@ -20,6 +20,7 @@ from objstore.codec.envelope import EnvelopeHeader, fragment_of, shape_of
 from objstore.model import limits
 from objstore.model.errors import Corrupt, InvalidRequest, NotFound, ObjstoreError
 from objstore.model.manifest import FragmentId
+from objstore.model.places import volume_path
 from objstore.node import index
 from objstore.node.budget import PayloadBudget
 from objstore.node.claims import Claim, Claims
@@ -28,11 +29,12 @@ from objstore.node.fragment_changes import FragmentChanges
 from objstore.node.fragment_rows import FragmentRows
 from objstore.node.index import FRAGMENT_BYTES, Held, StoredCopy
 from objstore.node.quarantine import Bounds, overdue
+from objstore.node.shown import Shown
 from objstore.node.space import Space
 from objstore.node.stored import AS_IT_IS, READ_BYTES, Damage, How, find_damage
 from objstore.node.toll import Toll
 from objstore.node.trimming import TrimFence
-from objstore.node.volumes import DIRECT_BYTES_MIN, Extent, Volumes, is_beyond, volume_path
+from objstore.node.volumes import DIRECT_BYTES_MIN, Extent, Volumes, is_beyond
 from objstore.ports import KV, SHORTAGES, Buffer, Clock, Write
 from objstore.wire.messages import (
     FragDelete,
@@ -94,6 +96,7 @@ class FragmentStore:
         self.budget = PayloadBudget()
         self.partitions = partitions
         self.changes = FragmentChanges(partitions, life)
+        self.shown = Shown(self._rows)
         self.count = 0
         self._lost: dict[int, int | None] = {}  # what is left of volumes whose fragments are not looked through yet
 
@@ -175,6 +178,7 @@ class FragmentStore:
             self._volumes.keep(held.extent)
             self.toll.settle([fragment])
             self.changes.came(held.partition, fragment)
+            self.shown.came(fragment, held)
             if old is None:
                 self.count += 1
             elif before.damage is None:
@@ -323,8 +327,7 @@ class FragmentStore:
                     self.toll.settle(fragments)
                     for copy in gone:
                         if copy.table == index.FRAG:
-                            self.count -= 1
-                            self.changes.went(copy.held.partition, copy.fragment)
+                            self._went(copy.held.partition, copy.fragment)
                     freed = [copy.held.extent for copy in gone if copy.held.extent.length]
                     given_back.append(self._give_back(freed, kept=True))
 
@@ -342,8 +345,7 @@ class FragmentStore:
             claim.release()
             if error is None:
                 self.toll.note(fragment, damage.kind, now_ms)
-                self.count -= 1
-                self.changes.went(held.partition, fragment)
+                self._went(held.partition, fragment)
 
         writes = index.quarantining(fragment, held, damage.text, now_ms)
         done = self._rows.remove(writes, settled)
@@ -384,8 +386,7 @@ class FragmentStore:
                 for stray in current:
                     if stray.table == index.FRAG:
                         self.toll.note(stray.fragment, "missing", now_ms)
-                        self.count -= 1
-                        self.changes.went(stray.held.partition, stray.fragment)
+                        self._went(stray.held.partition, stray.fragment)
                 self._give_back([stray.held.extent for stray in current], kept=True)
 
             done = self._rows.remove(self._losing(current, sizes), settled)
@@ -417,6 +418,11 @@ class FragmentStore:
             done = self._rows.remove(writes, settled)
             claim.hand_over()
             await done
+
+    def _went(self, partition: int, fragment: bytes) -> None:
+        self.count -= 1
+        self.changes.went(partition, fragment)
+        self.shown.went(fragment)
 
     def _losing(self, strays: Sequence[StoredCopy], sizes: Mapping[int, int | None]) -> Sequence[Write]:
         now = self._clock.wall_ms()

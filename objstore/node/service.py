@@ -405,6 +405,10 @@ class NodeService:
         self._registers.names.show_on(board)
         self._registers.changed.show_on(board)
 
+    def show_places(self, board: memoryview, folder: bytes) -> None:
+        """On a new one. `folder`: the path of its disk. See `objstore.model.places`."""
+        self._tasks.append(self._fragments.shown.begin(board.cast("B"), folder))
+
     def steer_scrub(self, control: ScrubControl) -> None:
         """What an operator asks of the scrub of every node. One that is configured not to scrub does not."""
         if self._scrub is not None:

@@ -30,11 +30,12 @@ from typing import NamedTuple
 
 from objstore.model.errors import InvalidRequest
 from objstore.model.limits import GIB, KIB
+from objstore.model.places import VOLUMES, volume_path
 from objstore.ports import BLOCK, Buffer, Disk, File, padded
 
 logger = logging.getLogger(__name__)
 
-FOLDER = "volumes"
+FOLDER = VOLUMES
 VOLUME_BYTES = GIB
 DIRECT_BYTES_MIN = 256 * KIB  # of an envelope that is written and read past the page cache
 FILES_MAX = 512  # open at once; the rest are opened when they are read
@@ -44,10 +45,6 @@ class Extent(NamedTuple):
     volume: int
     offset: int  # multiple of BLOCK
     length: int  # bytes in use; it occupies `padded(length)`
-
-
-def volume_path(number: int) -> str:
-    return f"{FOLDER}/{number:08d}.vol"
 
 
 def volume_numbers(disk: Disk) -> list[int]:

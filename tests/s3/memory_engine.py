@@ -161,9 +161,6 @@ class MemoryBlobs:
         self.bytes: dict[BlobId, bytes] = {}
         self.cached: set[BlobId] = set()  # those that were read
 
-    def foresee(self, *_: object) -> None:
-        raise AssertionError("there are no walks without boards")
-
     def need_room(self) -> None:
         return None
 

@@ -23,6 +23,7 @@ from objstore.cluster.lease import Heartbeat
 from objstore.cluster.port import MAP_KEY, SURVEY_KEY
 from objstore.engine.engine import Engine
 from objstore.engine.peers import Peers
+from objstore.engine.short_circuit import ShortCircuit
 from objstore.model.cluster import ErasureCode, NodeLease, decode_map, encode_lease
 from objstore.model.cores import never_starved
 from objstore.model.errors import Fatal, Unavailable
@@ -38,6 +39,7 @@ from objstore.repair.service import Repairer
 from objstore.repair.settings import RepairSettings
 from tests.sim.boards import SimBoards
 from tests.sim.disk import SimDisk
+from tests.sim.files import TABLE_WORDS, SimFiles
 from tests.sim.kv import SimKV
 from tests.sim.loop import SimLoop, in_process
 from tests.sim.network import NetworkFaults, SimNetwork, SimTransport
@@ -146,6 +148,7 @@ class SimCluster:
     repair: dict[str, float] = field(default_factory=dict)  # settings of the repairers that differ from `settings`
     quick: frozenset[str] = frozenset()  # nodes that do on the event loop what takes little time
     boards: SimBoards | None = None  # None: no node is on the machine of a gateway
+    tables: SimBoards | None = None  # of places. None: no short-circuit reads
 
     def __post_init__(self) -> None:
         loop = asyncio.get_running_loop()
@@ -153,6 +156,7 @@ class SimCluster:
         self.loop = loop
         self.random = random.Random(self.seed ^ 0x5EED)
         self.network = SimNetwork(loop)
+        self.files = SimFiles(self.seed)
         self.clocks: dict[str, SimClock] = {}
         self.machines: list[SimNode] = []
         for _ in range(self.nodes):
@@ -256,6 +260,9 @@ class SimCluster:
         machine.service = service
         if self.boards is not None:
             service.show_on(self.boards.offer(machine.name, service.id, service.board_words))
+        if self.tables is not None:
+            self.files.disks[machine.name] = machine.disk
+            service.show_places(self.tables.offer(machine.name, service.id, TABLE_WORDS), machine.name.encode())
         self.network.listen(machine.name, machine.name, service)
         lease = NodeLease(
             service.id, machine.name, machine.zone, machine.name, 1 << 30, 0, 1 << 30, machine.boots, "sim"
@@ -317,7 +324,8 @@ class SimCluster:
                 continue  # the coordinator is away
         peers = Peers(directory, SimTransport(self.network, process), clock)
         cache_bytes, starved_s = (CACHE_BYTES, clock.monotonic) if index % 2 else (0, never_starved)
-        engine = Engine(peers, clock, self._chance(process), None, cache_bytes, self.boards, starved_s)
+        short = ShortCircuit(peers, self.tables, self.files) if self.tables else None
+        engine = Engine(peers, clock, self._chance(process), None, cache_bytes, self.boards, starved_s, short=short)
         self.engines[index : index + 1] = [engine]
         self.ready[process] = None
 
@@ -396,8 +404,8 @@ class SimCluster:
     def stop(self, process: str, *, dark: bool = False) -> None:
         """SIGKILL of any process."""
         self.network.unlisten(process)
-        if self.boards is not None:
-            self.boards.end(process)
+        for boards in filter(None, (self.boards, self.tables)):
+            boards.end(process)
         if dark:
             self.network.dark.add(process)
         self.thaw(process)

@@ -14,12 +14,13 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from objstore.model.errors import Fatal
+from objstore.model.places import volume_path
 from objstore.node import compaction, damage, index
 from objstore.node.journal import path_of
 from objstore.node.journal_format import HEADER_BYTES
 from objstore.node.register_rows import INLINE
 from objstore.node.service import INDEX
-from objstore.node.volumes import Extent, is_beyond, volume_path
+from objstore.node.volumes import Extent, is_beyond
 from objstore.ports import DamagedKV
 from tests.sim import layouts
 from tests.sim.cluster import SimCluster, SimNode

@@ -74,6 +74,7 @@ async def _scenario(plan: Plan, report: Report) -> None:
         },
         quick=frozenset(f"n{number}" for number in range(1, plan.nodes + 1, 2)),
         boards=SimBoards(plan.seed, missed=0.05) if plan.seed >= WITH_BOARDS else None,
+        tables=SimBoards(plan.seed, missed=0.02) if plan.seed >= WITH_BOARDS else None,
     )
     async with cluster:
         work = Workload(cluster, plan.keys, plan.clients, plan.operations, plan.pause_s, quiet=plan.quiet)

@@ -11,7 +11,6 @@ import pytest
 
 from objstore.engine import walks
 from objstore.engine.batching import ReadBatches
-from objstore.engine.gathering import SegmentSource
 from objstore.engine.listing import BucketScan
 from objstore.engine.registers import Registers
 from objstore.engine.types import ObjectInfo
@@ -90,17 +89,6 @@ def test_two_walks_by_several_connections_each(play: Play) -> None:
     async def scene(reader: Reader) -> None:
         await asyncio.gather(*map(reader.walk, [iter(KEYS[:200]), iter(KEYS[200:])] * 2))
         assert reader.waits < 100
-
-    play(scene)
-
-
-def test_the_bytes_of_objects_in_shards_are_foreseen(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("objstore.model.limits.INLINE_SIZE_MAX", 0)
-
-    async def scene(reader: Reader) -> None:
-        await reader.walk(KEYS[:100])
-        monkeypatch.delattr(SegmentSource, "read")
-        await reader.walk(KEYS[100:])
 
     play(scene)
 

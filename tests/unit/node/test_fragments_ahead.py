@@ -12,10 +12,10 @@ import pytest
 
 from objstore.model.errors import Corrupt, InsufficientStorage, NotFound
 from objstore.model.manifest import FragmentId
+from objstore.model.places import volume_path
 from objstore.node import commit, index
 from objstore.node.journal import Journal
 from objstore.node.service import NodeService
-from objstore.node.volumes import volume_path
 from objstore.wire.messages import FragDelete, FragList, FragListed, FragLocate, FragLocated, FragVerify, Ok
 from tests.sim.loop import run
 from tests.sim.seeds import first_of

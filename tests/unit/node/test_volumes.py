@@ -11,7 +11,8 @@ import pytest
 
 from objstore.adapters.disk import LocalDisk
 from objstore.model.errors import InvalidRequest
-from objstore.node.volumes import BLOCK, DIRECT_BYTES_MIN, Extent, Volumes, volume_path
+from objstore.model.places import volume_path
+from objstore.node.volumes import BLOCK, DIRECT_BYTES_MIN, Extent, Volumes
 from objstore.ports import Disk
 from tests.sim.disk import SimDisk, SimFile
 
