@@ -3,7 +3,7 @@ notice nothing, and with a sound disk it is whole again. A node whose index is g
 in its old place.
 
 The errors are injected by a `sitecustomize` module in the processes of nodes: calls of the node that is named in a file
-fail with EIO.
+fail with EIO. So do the reads that a gateway makes of its files.
 """
 
 from __future__ import annotations
@@ -27,18 +27,28 @@ from tests.process.load import content
 FAILING = """
 import errno, os, sys
 
+def switched():
+    try:
+        with open(SWITCH) as switch:
+            return switch.read().split()
+    except FileNotFoundError:
+        return []
+
 words = sys.orig_argv
+if "gateway" in words:
+    from objstore.adapters.aio import AioFiles
+
+    def read(files, spans, told, *, is_direct, sound=AioFiles.read):
+        fails = any(switched() == ["read", path.decode().split("/")[-3]] for path, _, _ in spans)
+        sound(files, spans, lambda views, ended_at: told(None if fails else views, ended_at), is_direct=is_direct)
+
+    AioFiles.read = read
 if "node" in words and "--name" in words:
     name = words[words.index("--name") + 1]
 
     def failing(kind, call):
         def wrapped(*arguments):
-            try:
-                with open(SWITCH) as switch:
-                    fails = switch.read().split() == [kind, name]
-            except FileNotFoundError:
-                fails = False
-            if fails:
+            if switched() == [kind, name]:
                 raise OSError(errno.EIO, os.strerror(errno.EIO))
             return call(*arguments)
 
