@@ -23,7 +23,7 @@ SEAL_SHRINK: Final = 2
 SEAL_WRITE: Final = 8
 _ADD_SEALS, _GET_SEALS = 1033, 1034
 _CLOSE_ON_EXEC, _ALLOW_SEALING = 1, 2
-_NO_WAIT = 8  # RWF_NOWAIT
+NO_WAIT = 8  # RWF_NOWAIT
 _Span = ctypes.c_size_t * 2  # struct iovec
 
 
@@ -43,9 +43,9 @@ def seals_of(descriptor: int) -> int:
 def read_cached(descriptor: int, place: bytearray | memoryview, offset: int) -> int:
     """Bytes read, of those that are in the page cache. OSError: none is, or the file system cannot say."""
     if hasattr(os, "RWF_NOWAIT"):  # a third of the time
-        return os.preadv(descriptor, [place], offset, _NO_WAIT)
+        return os.preadv(descriptor, [place], offset, NO_WAIT)
     span = _Span(address_of(place) if place else 0, len(place))
-    return checked(_libc.preadv64v2(descriptor, span, 1, ctypes.c_int64(offset), _NO_WAIT))
+    return checked(_libc.preadv64v2(descriptor, span, 1, ctypes.c_int64(offset), NO_WAIT))
 
 
 def checked(result: int) -> int:

@@ -25,7 +25,7 @@ from functools import cache
 from queue import Empty, SimpleQueue
 from typing import Final, TypeAlias
 
-from objstore.linux import checked
+from objstore.linux import NO_WAIT, checked
 from objstore.model.buffers import address_of, aligned_buffer
 from objstore.ports import BLOCK, Span, SpansTold, padded
 
@@ -38,7 +38,6 @@ IS_POSSIBLE: Final = sys.platform == "linux" and sys.maxsize > 1 << 32 and os.un
 _SETUP, _DESTROY, _GET_EVENTS, _SUBMIT = _CALLS.get(os.uname().machine, (-1,) * 4)
 _REQUEST: Final = struct.Struct("<Q4xI4xiQQq8xII")  # iocb: id, how, file, address, length, offset, flags, eventfd
 _EVENT: Final = struct.Struct("<Q8xq8x")  # io_event: id, bytes or -errno
-_NO_WAIT: Final = 8  # RWF_NOWAIT: not for a lock, nor for what the page cache lacks; all others would wait behind it
 _RINGS: Final = 1  # IOCB_FLAG_RESFD
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -145,10 +144,11 @@ class AioFiles:
             return []
 
     def _submit(self, batch: Sequence[_Request]) -> list[tuple[int, int]]:
-        """Returns results for those that the kernel has not taken."""
+        """Returns results for those that the kernel has not taken. None waits for a lock, nor for what the page cache
+        lacks: all others would wait behind it."""
         files, pack, bell, count = self._files, _REQUEST.pack, self._bell, len(batch)
         requests = bytearray().join([
-            pack(id, _NO_WAIT, files[file] if file in files else self._open(file), to, length, offset, _RINGS, bell)
+            pack(id, NO_WAIT, files[file] if file in files else self._open(file), to, length, offset, _RINGS, bell)
             for id, file, to, length, offset in batch
         ])  # fmt: skip
         first = address_of(requests)

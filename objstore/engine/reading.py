@@ -119,7 +119,8 @@ class BlobReader:
                 await asyncio.gather(*[fetch.buffers for fetch in coming], return_exceptions=True)
 
     async def _small(self, blob: BlobRef) -> Sequence[Buffer] | None:
-        """All of a blob of one batch, where that needs no fetch and its task."""
+        """All of a blob of one batch, where that needs no fetch and its task. That looks for a short circuit
+        again: what the page cache lacked is then read from the medium."""
         if not 0 < blob.size <= min(_batch_bytes(blob), blob.segment_size):
             return None
         batch, now = (blob.id, 0, 0), asyncio.get_running_loop().time

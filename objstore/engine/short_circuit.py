@@ -4,7 +4,7 @@ To ask four nodes for a few cells costs several times as much as to read them. N
 (`objstore.model.places`), and nothing rests on that: a cell verifies only as that of its fragment and stripe (INV-10),
 and blobs never change. Nothing is read of a node that has ended, or is not up.
 
-There is one try, at the owners of the data shards. Whatever is missing, late or wrong, nodes are asked (`gathering`):
+Only data shards are read, and at their owners. Whatever is missing, late or wrong, nodes are asked (`gathering`):
 they alone go round a failure, and report damage. Such a *miss* has cost time, so the more there are, the more reads
 pass by here; and all do while a disk owes one that was given up. Small shards are looked for in the page cache, and
 those that pass by that are read from the medium, as large ones are.

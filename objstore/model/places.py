@@ -16,7 +16,7 @@ from typing import Final
 from xxhash import xxh3_64_digest
 
 FORMAT: Final = "places1"  # processes that differ in it do not find each other's tables
-VOLUMES: Final = "volumes"  # in the folder of a node
+FOLDER: Final = "volumes"  # of volumes, within that of a node
 PAGE_BYTES: Final = 4096
 WAYS: Final = 16
 ENTRIES_MIN: Final = 1 << 17
@@ -27,7 +27,7 @@ _SET_BYTES: Final = WAYS * _ENTRY.size
 
 
 def volume_path(number: int) -> str:
-    return f"{VOLUMES}/{number:08d}.vol"
+    return f"{FOLDER}/{number:08d}.vol"
 
 
 def table_bytes(fragments: int) -> int:

@@ -19,11 +19,11 @@ from dataclasses import dataclass
 from objstore.codec.envelope import HEADER_BYTES_MAX, MAGIC, EnvelopeHeader, decode_header, fragment_of, shape_of
 from objstore.model import limits
 from objstore.model.errors import Corrupt, Fatal
-from objstore.model.places import volume_path
+from objstore.model.places import FOLDER, volume_path
 from objstore.node import index, salvage
 from objstore.node.index import Held
 from objstore.node.stored import check_body
-from objstore.node.volumes import FOLDER, Extent, volume_numbers
+from objstore.node.volumes import Extent, volume_numbers
 from objstore.ports import BLOCK, KV, Disk, File, Write, padded
 
 logger = logging.getLogger(__name__)

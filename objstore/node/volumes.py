@@ -30,12 +30,11 @@ from typing import NamedTuple
 
 from objstore.model.errors import InvalidRequest
 from objstore.model.limits import GIB, KIB
-from objstore.model.places import VOLUMES, volume_path
+from objstore.model.places import FOLDER, volume_path
 from objstore.ports import BLOCK, Buffer, Disk, File, padded
 
 logger = logging.getLogger(__name__)
 
-FOLDER = VOLUMES
 VOLUME_BYTES = GIB
 DIRECT_BYTES_MIN = 256 * KIB  # of an envelope that is written and read past the page cache
 FILES_MAX = 512  # open at once; the rest are opened when they are read
