@@ -185,6 +185,6 @@ def _say_refused(code: int) -> None:
     if code not in (errno.EAGAIN, errno.EBADF):
         text = (
             "A file of a node on this machine cannot be read from here (%s): the node is asked, for more CPU. "
-            "To avoid it, keep data folders on ext4 or XFS, where the gateway finds them by the same path."
+            "To avoid it, keep data folders on ext4 or XFS, where this process finds them by the same path."
         )
         logging.getLogger(__name__).info(text, os.strerror(code))

@@ -117,8 +117,8 @@ async def node(context: Context) -> AsyncIterator[str]:
         yield await _run_node(stack, context, link, disk)
 
 
-def _show_to_gateways(stack: AsyncExitStack, service: NodeService, disk: LocalDisk) -> None:
-    """Of this machine."""
+def _share_memory(stack: AsyncExitStack, service: NodeService, disk: LocalDisk, *, with_places: bool) -> None:
+    """With the gateways and repairers of this machine."""
     from objstore.adapters.boards import offered
     from objstore.model import places
     from objstore.register import board
@@ -126,8 +126,7 @@ def _show_to_gateways(stack: AsyncExitStack, service: NodeService, disk: LocalDi
     shared = stack.enter_context(offered(service.id, board.FORMAT, service.board_words, disk.lock()))
     if shared is not None:
         service.show_on(shared)
-    words = places.table_bytes(service.stats().fragments) // 8
-    if (table := stack.enter_context(offered(service.id, places.FORMAT, words, disk.lock()))) is not None:
+    if with_places and (table := stack.enter_context(offered(service.id, places.FORMAT, places.WORDS, disk.lock()))):
         service.show_places(table, os.fsencode(disk.root))
 
 
@@ -173,7 +172,7 @@ async def _run_node(stack: AsyncExitStack, context: Context, link: Link, disk: L
         has_share=directory.gives_share,
     )
     stack.push_async_callback(service.close)
-    _show_to_gateways(stack, service, disk)
+    _share_memory(stack, service, disk, with_places=section.short_circuit == "on")
     context.exporter.add_node(service)
     service.coordinator_away_ms = lambda: directory.away_ms
     steering = asyncio.create_task(follow(link.coordinator, SCRUB_CONTROL_KEY, partial(_steer_scrub, service)))
@@ -286,7 +285,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
         peers = Peers(directory, link.transport, context.clock)
         boards = stack.enter_context(closing(LocalBoards(board.FORMAT))) if IS_POSSIBLE else None
         starved = partial(starved_s, os.getpid())
-        short = short_circuit(stack, peers) if section.short_circuit == "on" else None
+        short = short_circuit(stack, peers)
         engine = Engine(peers, context.clock, context.random, usage, cache_bytes, boards, starved, room_bytes, short)
         stack.push_async_callback(engine.close)
         sender = deliver_from(stack, engine, context.config, context.clock)
@@ -340,6 +339,7 @@ async def repairer(context: Context) -> AsyncIterator[str]:
     """It answers nobody, so its address is empty."""
     from objstore.cli.migrating import walk_from
     from objstore.cli.notifying import sender_of
+    from objstore.cli.short_circuit import short_circuit
     from objstore.codec.erasure import chosen
     from objstore.lifecycle.settings import LifecycleSettings
     from objstore.repair.service import Repairer
@@ -373,6 +373,7 @@ async def repairer(context: Context) -> AsyncIterator[str]:
             context.name,
             sender,
             gives_way=partial(lookout.gives_way, link.coordinator, context.name),
+            short_circuit=partial(short_circuit, stack),
         )
         stack.push_async_callback(working.close)
         working.start()

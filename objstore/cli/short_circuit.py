@@ -1,4 +1,4 @@
-"""Short-circuit reads for a gateway, put together from what this system has."""
+"""Short-circuit reads for a gateway or a repairer, put together from what this system has."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def short_circuit(stack: AsyncExitStack, peers: Peers) -> ShortCircuit | None:
         arena = stack.enter_context(closing(Arena()))  # for its huge pages; it is shared with nobody
         files = stack.enter_context(closing(aio.AioFiles(arena.take)))
     except OSError as error:
-        text = "No short-circuit reads (%s): small GETs take more CPU. They need io_setup(2) and room in fs.aio-max-nr."
+        text = "No short-circuit reads (%s): they would save CPU, and need io_setup(2) and room in fs.aio-max-nr."
         log.info(text, error)
         return None
     return ShortCircuit(peers, stack.enter_context(closing(boards.LocalBoards(places.FORMAT))), files)

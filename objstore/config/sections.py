@@ -98,6 +98,7 @@ class NodeSection:
     quarantine: int = _key(limits.GIB, SIZE)
     quarantine_days: int = _key(30, count(1, 3650))
     scrub: int = _key(16 * limits.MIB, SIZE_OR_OFF)  # bytes/s
+    short_circuit: str = _key("on", one_of("on", "off"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +116,6 @@ class GatewaySection:
     region: str = _key("us-east-1", NAME)
     workers: int = _key(0, count(0, 64))  # 0: by the number of cores
     cache: int = _key(4 * limits.GIB, SIZE_OR_OFF)
-    short_circuit: str = _key("on", one_of("on", "off"))
     domain: str = _key("", DOMAIN)
     proxies: tuple[str, ...] = _key((), NETWORKS)
     stop_notice_s: float = _key(5.0, seconds(0.0))

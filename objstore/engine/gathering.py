@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from functools import partial
 
 from objstore.codec.erasure import INLINE_BYTES_MAX, get_codec
-from objstore.codec.stripes import CellRange, pad, shape_for
+from objstore.codec.stripes import CellRange, SegmentShape, pad, shape_for
 from objstore.codec.windows import open_window, window_length
 from objstore.engine.admission import Ticket
 from objstore.engine.backlog import Backlog
@@ -40,7 +40,7 @@ LOOKS_HOPELESS = 2  # ... where too many of them are on nodes that are gone
 LOOK_AGAIN_S = 0.2  # pause before the second look, twice that before the third: 4.2 s in all
 NARROW_SHARE = 0.8  # of the cells: a range that needs more of them saves too little to risk asking twice
 
-_Cells = dict[int, dict[int, memoryview]]  # by shard and stripe
+Cells = dict[int, dict[int, memoryview]]  # by shard and stripe
 
 
 class SegmentSource:
@@ -75,27 +75,10 @@ class SegmentSource:
         got, narrow = await self._gather(wanted, stripes, ticket)
         cells = narrow | got
         if missing := [shard for shard in wanted if shard not in cells]:
-            cells |= await self._rebuilt(got, missing, stripes)
+            cells |= await decoded(self.ref, self.shape, got, missing, stripes)
         return [cells[shard][stripe][start : start + count] for stripe, shard, start, count in ranges]
 
-    async def _rebuilt(self, got: _Cells, want: Sequence[int], stripes: range) -> _Cells:
-        ref, shape = self.ref, self.shape
-        codec = get_codec(ref.codec, ref.k, ref.m)
-
-        def work() -> _Cells:
-            out: _Cells = {shard: {} for shard in want}
-            for stripe in stripes:
-                length = shape.coding_length(stripe)
-                cells = {shard: pad(column[stripe], length) for shard, column in got.items()}
-                for shard, cell in codec.rebuild(cells, want).items():
-                    out[shard][stripe] = memoryview(cell)[: shape.cell_length(shard, stripe)]
-            return out
-
-        if sum(map(shape.stripe_length, stripes)) <= INLINE_BYTES_MAX[codec.name]:
-            return work()
-        return await asyncio.get_running_loop().run_in_executor(None, work)
-
-    async def _gather(self, wanted: Mapping[int, range], stripes: range, ticket: Ticket) -> tuple[_Cells, _Cells]:
+    async def _gather(self, wanted: Mapping[int, range], stripes: range, ticket: Ticket) -> tuple[Cells, Cells]:
         """Shards with all `stripes`, and narrow ones: together what is wanted, or else there are k of the former."""
         k, loop = self.ref.k, asyncio.get_running_loop()
         asking = _Asking(self, self._peers, wanted, stripes)
@@ -208,6 +191,24 @@ class SegmentSource:
         )
 
 
+async def decoded(ref: BlobRef, shape: SegmentShape, got: Cells, want: Sequence[int], stripes: range) -> Cells:
+    """These stripes of the wanted shards, from those of k others."""
+    codec = get_codec(ref.codec, ref.k, ref.m)
+
+    def work() -> Cells:
+        out: Cells = {shard: {} for shard in want}
+        for stripe in stripes:
+            length = shape.coding_length(stripe)
+            cells = {shard: pad(column[stripe], length) for shard, column in got.items()}
+            for shard, cell in codec.rebuild(cells, want).items():
+                out[shard][stripe] = memoryview(cell)[: shape.cell_length(shard, stripe)]
+        return out
+
+    if sum(map(shape.stripe_length, stripes)) <= INLINE_BYTES_MAX[codec.name]:
+        return work()
+    return await asyncio.get_running_loop().run_in_executor(None, work)
+
+
 def _wanted(ranges: Sequence[CellRange], stripes: range) -> dict[int, range]:
     """By shard, the stripes to ask for."""
     shards = sorted({piece.shard for piece in ranges})
@@ -235,8 +236,8 @@ class _Asking:
         self._owed = 0  # answers, also those that are no longer of use
         self._took_s: dict[NodeId, float] = {}
         self._lengths: set[int] = set()  # that were asked for: only about equal work tells who is slow
-        self.got: _Cells = {}
-        self.narrow: _Cells = {}
+        self.got: Cells = {}
+        self.narrow: Cells = {}
         self.pending: set[int] = set()  # answers for other shards are dropped
         self.tried: set[int] = set()
         self.is_degraded = False  # a shard was not to be had

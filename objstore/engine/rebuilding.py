@@ -4,6 +4,7 @@ INV: nothing counts as stored before the target has read it back from its disk, 
 deleted before the copy at home has been read back. Memory is a window per job, whatever the segment's size.
 
 A shard of one window takes two round trips. Beside clients repair has few operations under way: these set its speed.
+It takes one where the segment is small and can be read from the files of nodes on this machine (`short_circuit`).
 
 Any k shards will do, so a straggler is read from last, and what is to be moved away from it is made from others. A copy
 has one source and shows nothing by comparison: when one takes long, the next ones are made from k shards, that one
@@ -34,6 +35,7 @@ from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import SegmentShape, shape_for
 from objstore.codec.windows import remake, window_length
 from objstore.engine.calls import Calls, ask
+from objstore.engine.short_circuit import ShortCircuit
 from objstore.engine.stragglers import Stragglers
 from objstore.engine.types import Moved, Placed, Trimmed
 from objstore.model import limits
@@ -60,6 +62,7 @@ log = logging.getLogger(__name__)
 
 WINDOW_BYTES = 8 * limits.MIB  # larger ones would cost no less per byte
 THREAD_FROM = limits.MIB  # of what is read; below, a thread costs more than the coding
+SHORT_BYTES_MAX = limits.MIB  # of a segment; for larger ones the messages matter little
 READ_TIMEOUT_S = 10.0
 WRITE_TIMEOUT_S = 20.0
 VERIFY_TIMEOUT_S = 60.0
@@ -121,7 +124,16 @@ def _sources(holders: Mapping[int, Sequence[NodeId]]) -> list[Held]:
 class Rebuilder:
     """`backfill`: no client waits, and what it writes is no new data, so that nodes take it for longer."""
 
-    def __init__(self, calls: Calls, buffers: Buffers, stragglers: Stragglers, *, backfill: bool = True) -> None:
+    def __init__(
+        self,
+        calls: Calls,
+        buffers: Buffers,
+        stragglers: Stragglers,
+        short: ShortCircuit | None = None,
+        *,
+        backfill: bool = True,
+    ) -> None:
+        self._short = short
         self._stragglers = stragglers
         self._doubted_at: dict[NodeId, float] = {}
         self._buffers = buffers
@@ -232,6 +244,10 @@ class Rebuilder:
         self, job: Job, source: _Source, read: dict[int, Read], stripes: range
     ) -> EnvelopeHeader:
         """Both are asked for at once."""
+        short = self._short if job.shape.length <= SHORT_BYTES_MAX and len(stripes) == job.shape.stripes else None
+        if short and (found := await short.shards(job.blob, job.segment, source.in_order(), source.need)):
+            read.update({shard: Read(*body) for shard, body in found.bodies.items()})
+            return found.header or await self._header(job, source.in_order())
         header = asyncio.create_task(self._header(job, source.in_order()))
         try:
             await source.fill(read, stripes)

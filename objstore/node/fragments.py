@@ -96,7 +96,7 @@ class FragmentStore:
         self.budget = PayloadBudget()
         self.partitions = partitions
         self.changes = FragmentChanges(partitions, life)
-        self.shown = Shown(self._rows)
+        self.shown = Shown(self._rows, lambda: self.count)
         self.count = 0
         self._lost: dict[int, int | None] = {}  # what is left of volumes whose fragments are not looked through yet
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -19,7 +20,8 @@ PAUSE_S: Final = 0.01  # ... between which others have the loop and the cores
 class Shown:
     """Told of what is durable. Until it has a table it does nothing."""
 
-    def __init__(self, rows: FragmentRows) -> None:
+    def __init__(self, rows: FragmentRows, count: Callable[[], int]) -> None:
+        self._count = count
         self._rows = rows
         self._table: memoryview | None = None
 
@@ -33,6 +35,7 @@ class Shown:
         if self._table is not None:
             volume, offset, length = held.extent
             offset += held.header_length
+            places.grow(self._table, self._count())
             places.post(self._table, fragment, volume, offset, is_direct=length >= DIRECT_BYTES_MIN)
 
     def went(self, fragment: bytes) -> None:

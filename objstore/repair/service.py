@@ -18,7 +18,9 @@ from objstore.cluster.directory import Directory
 from objstore.cluster.election import Election, never
 from objstore.cluster.port import CLUSTER_KEY, MAP_KEY, REPAIR_LEADER_KEY, Coordinator
 from objstore.cluster.topology import read_leases
+from objstore.engine.peers import Peers
 from objstore.engine.registers import Registers
+from objstore.engine.short_circuit import ShortCircuit
 from objstore.engine.tasks import apart
 from objstore.model.cluster import ClusterMap, decode_identity, decode_map, encode_map
 from objstore.model.errors import ObjstoreError
@@ -56,6 +58,7 @@ class Repairer:
         sender: Sender | None = None,
         free: Callable[[], object] = gc.collect,
         gives_way: Callable[[], Awaitable[bool]] = never,
+        short_circuit: Callable[[Peers], ShortCircuit | None] = lambda peers: None,
     ) -> None:
         self._coordinator = coordinator
         self._directory = directory
@@ -66,6 +69,7 @@ class Repairer:
         self._sender = sender
         self._free = free
         self._peers = OwnPeers(directory, transport, clock)
+        self._short = short_circuit(self._peers)
         self.slow_nodes = self._peers.slow_nodes
         self._registers = Registers(self._peers, clock, random)
         self._election = Election(coordinator, clock, REPAIR_LEADER_KEY, name, settings.election_ttl_s, gives_way)
@@ -132,6 +136,7 @@ class Repairer:
             random=self._random,
             settings=self._settings,
             sender=self._sender,
+            short=self._short,
         )
         return await Term.begin(office, cluster_map)
 

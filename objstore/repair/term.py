@@ -31,6 +31,7 @@ from objstore.engine.peers import Peers
 from objstore.engine.reading import BlobReader
 from objstore.engine.rebuilding import Rebuilder
 from objstore.engine.registers import Registers
+from objstore.engine.short_circuit import ShortCircuit
 from objstore.engine.writing import BlobWriter
 from objstore.inventory.worker import InventoryWorker
 from objstore.lifecycle.worker import LifecycleWorker
@@ -99,6 +100,7 @@ class Office:
     random: Random
     settings: RepairSettings
     sender: Sender | None = None  # of event notifications; None: they are not looked after here
+    short: ShortCircuit | None = None
 
 
 class Term:
@@ -125,7 +127,7 @@ class Term:
         ledger = Ledger()
         ledger.take_over(last)
         self._account = account = Account(clock, ledger, inventory, self._pace, self._orders)
-        rebuilder = Rebuilder(timed, office.peers.buffer_for, office.peers.stragglers.reads)
+        rebuilder = Rebuilder(timed, office.peers.buffer_for, office.peers.stragglers.reads, office.short)
         self._dispatcher = Dispatcher(
             rebuilder, inventory, clock, office.random, settings, self._pace, account, self._silence
         )

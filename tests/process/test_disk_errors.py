@@ -3,7 +3,7 @@ notice nothing, and with a sound disk it is whole again. A node whose index is g
 in its old place.
 
 The errors are injected by a `sitecustomize` module in the processes of nodes: calls of the node that is named in a file
-fail with EIO. So do the reads that a gateway makes of its files.
+fail with EIO. So do the reads that gateways and repairers make of its files.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def switched():
         return []
 
 words = sys.orig_argv
-if "gateway" in words:
+if "gateway" in words or "repairer" in words:
     from objstore.adapters.aio import AioFiles
 
     def read(files, spans, told, *, is_direct, sound=AioFiles.read):

@@ -307,10 +307,22 @@ class SimCluster:
         chance = self._chance(process)
         sender = self.sender(process) if self.sender is not None else None
         repairer = Repairer(
-            coordinator, directory, transport, clock, chance, self.settings(), process, sender, free=collect_nothing
+            coordinator,
+            directory,
+            transport,
+            clock,
+            chance,
+            self.settings(),
+            process,
+            sender,
+            free=collect_nothing,
+            short_circuit=self._short_circuit,
         )
         repairer.start()
         self.repairers[index : index + 1] = [repairer]
+
+    def _short_circuit(self, peers: Peers) -> ShortCircuit | None:
+        return ShortCircuit(peers, self.tables, self.files) if self.tables else None
 
     async def _start_gateway(self, index: int) -> None:
         process = f"gateway{index + 1}"
@@ -324,7 +336,7 @@ class SimCluster:
                 continue  # the coordinator is away
         peers = Peers(directory, SimTransport(self.network, process), clock)
         cache_bytes, starved_s = (CACHE_BYTES, clock.monotonic) if index % 2 else (0, never_starved)
-        short = ShortCircuit(peers, self.tables, self.files) if self.tables else None
+        short = self._short_circuit(peers)
         engine = Engine(peers, clock, self._chance(process), None, cache_bytes, self.boards, starved_s, short=short)
         self.engines[index : index + 1] = [engine]
         self.ready[process] = None

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from itertools import combinations
+from typing import Any
 
 import pytest
 
 from objstore.engine.gathering import HEDGE_S
+from objstore.engine.peers import Peers
 from objstore.engine.reading import BlobReader
-from objstore.engine.short_circuit import PASSED_MAX, SLOW_S, ShortCircuit
+from objstore.engine.short_circuit import HUNG_S, PASSED_MAX, SLOW_S, ShortCircuit
 from objstore.engine.stragglers import STRIKES
 from objstore.model import places
 from objstore.model.manifest import BlobRef, FragmentId
+from objstore.node import index
+from objstore.wire.messages import FragHead, FragRead
 from tests.sim.boards import SimBoards
-from tests.sim.cluster import SimCluster
+from tests.sim.cluster import SimCluster, SimNode
 from tests.sim.loop import run
 from tests.unit.repair.rig import body
 
@@ -29,7 +34,28 @@ class Rig:
         self.peers = sim.engines[0].peers
         self.reader = BlobReader(self.peers, 1, ShortCircuit(self.peers, tables, sim.files))
         self.fragment = FragmentId(blobs[0].id, 0, 0).pack()
-        self.owner = next(one for one in sim.machines if self.fragment in dict(one.fragment_rows()))
+        self.owner = self.holder(0)
+        self.other = next(key for key, _ in self.owner.fragment_rows() if key.startswith(blobs[1].id))  # as long
+
+    def holder(self, shard: int) -> SimNode:
+        """Of the first blob."""
+        fragment = FragmentId(self.blobs[0].id, 0, shard).pack()
+        return next(one for one in self.sim.machines if fragment in dict(one.fragment_rows()))
+
+    async def empty(self, machine: SimNode) -> None:
+        """It comes back with a new disk, and is repaired."""
+        self.sim.kill(machine)
+        self.sim.wipe(machine)
+        await self.sim.start_node(machine)
+        assert await self.sim.converged(120) == ""
+
+    async def read_without(self, *machines: SimNode) -> None:
+        """All blobs."""
+        for machine in machines:
+            self.sim.kill(machine)
+            del self.files.disks[machine.name]
+        await asyncio.sleep(3)
+        assert all([await self.read(number) for number in range(len(SIZES))])
 
     @property
     def table(self) -> memoryview:
@@ -40,6 +66,11 @@ class Rig:
         found = places.find(self.table, fragment)
         assert found is not None
         return found[:2]
+
+    def spoil(self, at: int) -> None:
+        """The fragment, so far behind its header."""
+        volume, offset = self.place(self.fragment)
+        self.owner.disk.open(places.volume_path(volume)).pwrite(b"rotten", offset + at)
 
     async def read(self, number: int = 0, start: int = 0, end: int | None = None) -> bool:
         """Whether no node was asked."""
@@ -91,10 +122,93 @@ def test_nothing_is_read_of_a_dead_node_and_all_when_it_is_back(play: Play) -> N
     async def scene(rig: Rig) -> None:
         assert await rig.read()
         rig.sim.kill(rig.owner)
-        assert not await rig.read() and len(rig.files.asked) == 1
+        assert not await rig.read(0, 0, 100) and len(rig.files.asked) == 1
         await rig.sim.start_node(rig.owner)
         await asyncio.sleep(10)
-        assert all([await rig.read(number) for number in range(len(SIZES))])
+        assert all([await rig.read(number, 0, 100) for number in range(len(SIZES))])
+
+    play(scene)
+
+
+@pytest.mark.parametrize("shards", [(0,), *combinations((0, 3, 4), 2)])
+def test_what_dead_nodes_had_is_decoded(play: Play, shards: tuple[int, ...]) -> None:
+    async def scene(rig: Rig) -> None:
+        await rig.read_without(*map(rig.holder, shards))
+        for _ in range(100):
+            assert await rig.read(0, *sorted(rig.sim.random.sample(range(SIZES[0] + 1), 2)))
+
+    play(scene)
+
+
+def test_a_shard_without_a_place_is_decoded_only_where_as_many_are_read_anyway(play: Play) -> None:
+    async def scene(rig: Rig) -> None:
+        places.withdraw(rig.table, rig.fragment)
+        assert await rig.read() and not await rig.read(0, 0, 3 * 4096)
+
+    play(scene)
+
+
+def test_nothing_is_decoded_from_a_rotten_cell(play: Play) -> None:
+    """Though no byte of that cell is wanted."""
+
+    async def scene(rig: Rig) -> None:
+        await rig.read_without(rig.holder(1))
+        rig.spoil(0)
+        assert not await rig.read(0, 4096, 4200)
+
+    play(scene)
+
+
+@pytest.mark.parametrize(
+    ("harm", "asked"),
+    [("none", set()), ("header", {FragHead}), ("cell", {FragHead, FragRead}), ("hint", {FragHead, FragRead})],
+)
+def test_repair_asks_nodes_only_after_a_miss(
+    play: Play, monkeypatch: pytest.MonkeyPatch, harm: str, asked: set[type]
+) -> None:
+    seen, call = set(), Peers.call
+
+    def noting(peers: Peers, node: Any, request: Any, *rest: Any, **options: Any) -> Any:
+        seen.add(type(request))
+        return call(peers, node, request, *rest, **options)
+
+    async def scene(rig: Rig) -> None:
+        if harm == "hint":
+            places.post(rig.table, rig.fragment, *rig.place(rig.other), is_direct=True)
+        elif harm != "none":
+            rig.spoil(0 if harm == "cell" else -20)
+        monkeypatch.setattr(Peers, "call", noting)
+        await rig.empty(rig.holder(1))
+        assert seen & {FragHead, FragRead} == asked
+        await rig.read_without(rig.owner, rig.holder(2))
+
+    play(scene)
+
+
+def test_a_suspect_is_not_passed_over(play: Play) -> None:
+    """It would stay one, and all that is moved away from it be made from k shards."""
+
+    async def scene(rig: Rig) -> None:
+        short, topology = ShortCircuit(rig.peers, rig.tables, rig.files), rig.peers.topology
+        holders = [*enumerate(topology.data_owners(topology.partition_of_blob(rig.blobs[0].id, 0)))]
+        rig.tables.end(rig.owner.name)
+        assert await short.shards(rig.blobs[0], 0, holders, 4)
+        rig.peers.stragglers.reads.doubt(holders[0][1], rig.sim.loop.time())
+        assert not await short.shards(rig.blobs[0], 0, holders, 4)
+
+    play(scene)
+
+
+def test_repair_asks_for_a_header_that_is_longer_than_a_block(play: Play) -> None:
+    async def scene(rig: Rig) -> None:
+        headers = {"content-disposition": "x" * 5000}
+        info = await rig.sim.engines[0].put_object("b", "long", body(rig.datas[0]), SIZES[0], headers)
+        rig.blobs[0] = info.blobs[0]
+        await asyncio.sleep(1)
+        await rig.empty(machine := rig.holder(0))
+        row = dict(machine.fragment_rows())[FragmentId(rig.blobs[0].id, 0, 0).pack()]
+        assert index.unpack(row).header_length > 5000
+        await rig.read_without(rig.holder(1), rig.holder(2))
 
     play(scene)
 
@@ -104,9 +218,8 @@ def test_a_wrong_hint_gives_no_wrong_byte(play: Play, hint: str) -> None:
     """INV-10. What is found there is a whole cell with its checksum."""
 
     async def scene(rig: Rig) -> None:
-        other = next(key for key, _ in rig.owner.fragment_rows() if key.startswith(rig.blobs[1].id))
-        volume, offset = rig.place(rig.fragment)
-        wrong = {"another blob": rig.place(other), "another stripe": (volume, offset + 4104), "no volume": (9, offset)}
+        other, (volume, offset) = rig.place(rig.other), rig.place(rig.fragment)
+        wrong = {"another blob": other, "another stripe": (volume, offset + 4104), "no volume": (9, offset)}
         places.withdraw(rig.table, rig.fragment)
         if hint in wrong:
             places.post(rig.table, rig.fragment, *wrong[hint], is_direct=True)
@@ -117,11 +230,10 @@ def test_a_wrong_hint_gives_no_wrong_byte(play: Play, hint: str) -> None:
 
 def test_rot_is_reported_and_the_new_shard_is_found(play: Play) -> None:
     async def scene(rig: Rig) -> None:
-        volume, offset = rig.place(rig.fragment)
-        rig.owner.disk.open(places.volume_path(volume)).pwrite(b"rotten", offset)
+        rig.spoil(0)
         assert not await rig.read()
         await asyncio.sleep(30)
-        assert await rig.read()
+        assert await rig.read(0, 0, 100)
 
     play(scene)
 
@@ -151,10 +263,25 @@ def test_a_disk_that_hangs_is_waited_for_once(play: Play, is_restarted: bool) ->
     play(scene)
 
 
+@pytest.mark.parametrize(("delay_s", "lines"), [(HUNG_S / 2, 0), (3 * HUNG_S, 1)])
+def test_a_disk_that_hangs_is_logged_once(
+    play: Play, caplog: pytest.LogCaptureFixture, delay_s: float, lines: int
+) -> None:
+    async def scene(rig: Rig) -> None:
+        rig.files.delay_s[rig.owner.name] = delay_s
+        await asyncio.gather(*map(rig.read, range(10)))
+        await asyncio.sleep(4 * HUNG_S)
+        assert [rig.owner.name in line for line in caplog.messages if "may hang" in line] == [True] * lines
+
+    play(scene)
+
+
 def test_a_disk_that_is_slower_than_the_others_is_gone_round(play: Play) -> None:
     async def scene(rig: Rig) -> None:
         rig.files.delay_s[rig.owner.name] = 0.8 * SLOW_S
-        assert [await rig.read() for _ in range(STRIKES + 1)] == [True] * STRIKES + [False]
+        assert all([await rig.read() for _ in range(STRIKES)])
+        del rig.files.disks[rig.owner.name]
+        assert await rig.read()
 
     play(scene)
 

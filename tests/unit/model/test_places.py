@@ -24,9 +24,15 @@ def test_one_set_against_a_dictionary() -> None:
     assert places.folder_of(table) == b"/srv/\xff"
 
 
-def test_a_table_has_nearly_all_that_it_was_made_for() -> None:
-    fragments = [number.to_bytes(21) for number in range(100_000)]
-    table = memoryview(bytearray(places.table_bytes(len(fragments))))
-    for fragment in fragments:
-        places.post(table, fragment, 1, 2, is_direct=False)
-    assert sum(places.find(table, fragment) is None for fragment in fragments) < 200
+def test_a_table_grows_with_its_fragments_until_it_is_full() -> None:
+    room = 3000 * places.LOAD
+    table = memoryview(bytearray(places.PAGE_BYTES + 3000 * 16 * places.WAYS))
+    places.post_folder(table, b"/srv")
+    for count in range(1, 2 * room):
+        places.grow(table, count)
+        places.post(table, count.to_bytes(21), count, 2, is_direct=False)
+        if count in (7, 100, 5000, 5200, room):
+            found = sum(places.find(table, n.to_bytes(21)) == (n, 2, False) for n in range(1, count + 1))
+            assert found >= 0.99 * count
+            assert not any(table[places.PAGE_BYTES + 52 * (count + places.LOAD) :])
+    assert places.folder_of(table) == b"/srv"
