@@ -36,11 +36,17 @@ T = TypeVar("T")
 
 
 def observe(
-    coordinator: str | EtcdAccess, secret: str, *, local: bool, witnesses: Iterable[str] = (), starting: bool = False
+    coordinator: str | EtcdAccess,
+    secret: str,
+    *,
+    local: bool,
+    witnesses: Iterable[str] = (),
+    starting: bool = False,
+    by_leases: bool = False,
 ) -> Observation:
     """`coordinator`: host:port, "" while it starts; or etcd. `local`: it is a cluster of `objstore up` or the like.
     `witnesses`: addresses of nodes that may know for how long the coordinator is away, when it is. `starting`: not all
-    processes of the cluster were started yet."""
+    processes of the cluster were started yet. `by_leases`: who has one counts as answering, and is not asked."""
     if not coordinator:
         return Observation(at_ms=_now_ms(), local=local)  # nothing runs yet, so nothing goes on without it
     try:
@@ -60,7 +66,7 @@ def observe(
         checks[node.address] = partial(ping, node.address, secret, cluster_id, clocks, refusals)
     for gateway in gateways:
         checks[gateway.address] = partial(_is_live, gateway.address)
-    probes = _all_at_once(checks)
+    probes: dict[str, Probe] = dict.fromkeys(checks, "answers") if by_leases else _all_at_once(checks)
     return Observation(
         at_ms=_now_ms(),
         cluster_map=cluster_map,

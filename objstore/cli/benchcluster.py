@@ -51,9 +51,10 @@ class OwnCluster:
         text = await _waiting(partial(commands.send, self.folder, command, timeout_s=_CHAOS_TIMEOUT_S))
         return text.partition(" (")[0]  # without signals and pids
 
-    async def status(self) -> Status:
+    async def status(self, *, by_leases: bool = False) -> Status:
         state = self.folder.running()
-        return await _waiting(lambda: build(observe(state.coordinator, state.cluster_secret, local=True)))
+        look = partial(observe, state.coordinator, state.cluster_secret, local=True, by_leases=by_leases)
+        return await _waiting(lambda: build(look()))
 
     async def restore(self, names: list[str]) -> None:
         """Starts them, and waits until all is as before, so that the next phase is not about this one."""
@@ -77,7 +78,7 @@ class OwnCluster:
         async def look() -> Rebuilt:
             nonlocal idle_since
             try:
-                status = await self.status()
+                status = await self.status(by_leases=True)  # handshakes with all would delay the GETs that are measured
             except ObjstoreError as error:
                 return Rebuilt("waiting", 0, 0, text=str(error))
             receipt = next(
