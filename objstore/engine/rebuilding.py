@@ -35,7 +35,7 @@ from objstore.codec.erasure import get_codec
 from objstore.codec.stripes import SegmentShape, shape_for
 from objstore.codec.windows import remake, window_length
 from objstore.engine.calls import Calls, ask
-from objstore.engine.short_circuit import ShortCircuit
+from objstore.engine.short_circuit import Shards
 from objstore.engine.stragglers import Stragglers
 from objstore.engine.types import Moved, Placed, Trimmed
 from objstore.model import limits
@@ -77,6 +77,9 @@ Slot = Callable[[int], AbstractAsyncContextManager[None]]
 
 Buffers = Callable[[NodeId, int, int], memoryview]
 """As `Peers.buffer_for`: a shard is made where its node can write it from."""
+
+ShortRead = Callable[[BlobRef, int, Sequence[Held], int], Awaitable[Shards | None]]
+"""As `ShortCircuit.shards`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +132,7 @@ class Rebuilder:
         calls: Calls,
         buffers: Buffers,
         stragglers: Stragglers,
-        short: ShortCircuit | None = None,
+        short: ShortRead | None = None,
         *,
         backfill: bool = True,
     ) -> None:
@@ -245,7 +248,7 @@ class Rebuilder:
     ) -> EnvelopeHeader:
         """Both are asked for at once."""
         short = self._short if job.shape.length <= SHORT_BYTES_MAX and len(stripes) == job.shape.stripes else None
-        if short and (found := await short.shards(job.blob, job.segment, source.in_order(), source.need)):
+        if short and (found := await short(job.blob, job.segment, source.in_order(), source.need)):
             read.update({shard: Read(*body) for shard, body in found.bodies.items()})
             return found.header or await self._header(job, source.in_order())
         header = asyncio.create_task(self._header(job, source.in_order()))

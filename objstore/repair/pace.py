@@ -6,16 +6,18 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
 from math import inf
 
 from objstore.engine.calls import Calls
-from objstore.engine.rebuilding import WINDOW_BYTES
+from objstore.engine.rebuilding import WINDOW_BYTES, Held
+from objstore.engine.short_circuit import Shards, ShortCircuit
 from objstore.model.errors import DeadlineExceeded, Unreachable
 from objstore.model.ids import NodeId
 from objstore.model.limits import MIB
+from objstore.model.manifest import BlobRef
 from objstore.model.survey import Budget
 from objstore.ports import Buffer, Clock
 from objstore.repair.throttle import FLOOR, WEIGHT_MIN, Throttle
@@ -63,6 +65,10 @@ class Pace:
 
     def observe(self, node: NodeId, request: Request, size: int, seconds: float) -> None:
         self._throttle.observe(self._clock.monotonic(), (type(request), size.bit_length()), seconds, node)
+
+    def observe_file(self, size: int, seconds: float) -> None:
+        """A read by a short circuit, which says nothing of how far its node is."""
+        self._throttle.observe(self._clock.monotonic(), (Shards, size.bit_length()), seconds)
 
     def hear(self, node: NodeId, stats: NodeStatsReply) -> None:
         self._throttle.hear(self._clock.monotonic(), (node, stats.boot), stats.client_calls)
@@ -197,10 +203,11 @@ class Work:
 
 
 class Timed:
-    """Calls, and the pace sees how long they take."""
+    """Calls and short-circuit reads, and the pace sees how long they take."""
 
-    def __init__(self, calls: Calls, pace: Pace, clock: Clock) -> None:
+    def __init__(self, calls: Calls, pace: Pace, clock: Clock, short: ShortCircuit | None) -> None:
         self._calls = calls
+        self._short = short
         self._pace = pace
         self._clock = clock
         self.is_up = calls.is_up
@@ -222,6 +229,15 @@ class Timed:
         if isinstance(reply, NodeStatsReply):
             self._pace.hear(node, reply)
         return reply, data
+
+    async def shards(self, blob: BlobRef, segment: int, holders: Sequence[Held], need: int) -> Shards | None:
+        """Each counts as the call that it saves: writes alone wait for a sync, which hides short queues."""
+        began = self._clock.monotonic()
+        found = await self._short.shards(blob, segment, holders, need) if self._short else None
+        seconds = self._clock.monotonic() - began
+        for _, body in found.bodies.values() if found else ():
+            self._pace.observe_file(len(body), seconds)
+        return found
 
 
 def _size(size: float) -> str:

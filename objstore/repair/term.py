@@ -121,13 +121,13 @@ class Term:
         self._health: Mapping[NodeId, Health] = {}
         self._silent_since: dict[NodeId, float] = {}  # members that do not answer the survey
         self._hurried: dict[NodeId, None] = {}  # silent nodes whose return is not waited for: an operator said so
-        timed = Timed(office.peers, self._pace, clock)
+        timed = Timed(office.peers, self._pace, clock, office.short)
         self._surveyor = Surveyor(timed, clock, cluster_map.code)
         self._inventory = inventory = self._surveyor.inventory
         ledger = Ledger()
         ledger.take_over(last)
         self._account = account = Account(clock, ledger, inventory, self._pace, self._orders)
-        rebuilder = Rebuilder(timed, office.peers.buffer_for, office.peers.stragglers.reads, office.short)
+        rebuilder = Rebuilder(timed, office.peers.buffer_for, office.peers.stragglers.reads, timed.shards)
         self._dispatcher = Dispatcher(
             rebuilder, inventory, clock, office.random, settings, self._pace, account, self._silence
         )

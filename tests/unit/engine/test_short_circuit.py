@@ -17,6 +17,7 @@ from objstore.engine.stragglers import STRIKES
 from objstore.model import places
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.node import index
+from objstore.repair.throttle import Throttle
 from objstore.wire.messages import FragHead, FragRead
 from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster, SimNode
@@ -181,6 +182,19 @@ def test_repair_asks_nodes_only_after_a_miss(
         await rig.empty(rig.holder(1))
         assert seen & {FragHead, FragRead} == asked
         await rig.read_without(rig.owner, rig.holder(2))
+
+    play(scene)
+
+
+def test_repair_sees_how_long_the_disks_take_that_it_reads(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else it would not give way to the clients of those."""
+
+    async def scene(rig: Rig) -> None:
+        seen: list[float] = []
+        monkeypatch.setattr(Throttle, "observe", lambda self, now, kind, seconds, node=None: seen.append(seconds))
+        rig.files.delay_s = dict.fromkeys(rig.files.disks, 0.0123)
+        await rig.empty(rig.holder(1))
+        assert sum(seconds == pytest.approx(0.0123) for seconds in seen) >= rig.blobs[0].k
 
     play(scene)
 
