@@ -100,7 +100,9 @@ class _Load:
         for name in table:
             if name not in known:
                 place = self._place(f"{table_name}.{name}")
-                raise ConfigError(f'{place}: unknown key "{name}" in [{table_name}]{_hint(name, known)}')
+                homes = [f"[{section}]" for section, kind in SECTION_TYPES.items() if name in names_of(kind)]
+                aside = f" (it is one of {', '.join(homes)})" if homes else ""
+                raise ConfigError(f'{place}: unknown key "{name}" in [{table_name}]{aside}{_hint(name, known)}')
 
     # --- values ---
 

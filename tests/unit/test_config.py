@@ -152,6 +152,7 @@ def test_unknown_names_are_refused_with_their_place_and_a_guess(tmp_path: Path) 
     assert refused(tmp_path, '\n[node]\n# a comment\nnmae = "x"\n') == (
         '/cluster.toml line 4: unknown key "nmae" in [node]; did you mean "name"?'
     )
+    assert "in [gateway] (it is one of [node])" in refused(tmp_path, '[gateway]\nshort_circuit = "off"\n')
     assert refused(tmp_path, "[nodes]\n") == '/cluster.toml line 1: unknown section [nodes]; did you mean "node"?'
     assert "line 5" in refused(
         tmp_path, '[[gateway.keys]]\naccess_key = "a"\nsecret_key = "12345678"\n[[gateway.keys]]\nsecret = "x"\n'
