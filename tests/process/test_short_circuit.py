@@ -28,14 +28,11 @@ def test_from_where_small_objects_come(setting: str) -> None:
         def from_volumes() -> float:
             return sum(value for _, labels, value in samples(gateway_metrics(cluster)) if "volumes" in labels.values())
 
-        def needs_no_node(length: int = 4 << 20) -> bool:
-            before = from_volumes()
+        def needs_no_node(length: int | None = None) -> bool:
+            before, part = from_volumes(), {"Range": f"bytes=0-{length - 1}"} if length else {}
             for key, data in objects.items():
-                assert (
-                    s3.get_object(Bucket="small", Key=key, Range=f"bytes=0-{length - 1}")["Body"].read()
-                    == data[:length]
-                )
-            return from_volumes() - before == sum(min(length, len(data)) for data in objects.values())
+                assert s3.get_object(Bucket="small", Key=key, **part)["Body"].read() == data[:length]
+            return from_volumes() - before == sum(len(data[:length]) for data in objects.values())
 
         if setting == "off":
             assert not any([needs_no_node() for _ in range(5)]) and not from_volumes()
