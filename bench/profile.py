@@ -33,7 +33,8 @@ KINDS = {"gateway": "gateway", "nodes": "node", "repairer": "repairer"}  # and t
 WARMUP_S = 0.5
 RATE = 100  # looks per second
 LEAST = 0.02  # a part below this share of its process is named together with the others
-_RESTING = re.compile(r"\b_work \(objstore/adapters/loop\.py:\d+\)$")  # a thread without work, which each look wakes
+# Threads without work, which each look wakes.
+_RESTING = re.compile(r"\b(_work \(objstore/adapters/loop|_next \(objstore/adapters/aio)\.py:\d+\)$")
 _FRAME = re.compile(r"(?P<function>.*) \((?P<path>[^()]*):\d+\)$")
 
 

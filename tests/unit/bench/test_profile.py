@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from types import FunctionType
+
+import pytest
 
 from bench.profile import parts, shares
+from objstore.adapters.aio import AioFiles
+from objstore.adapters.loop import Loop
 
 SEEN = """main (runpy.py:2);run (objstore/engine/writing.py:10);call (objstore/rpc/link.py:33) 6
 main (runpy.py:2);run (objstore/engine/writing.py:12) 1
@@ -29,8 +34,9 @@ def test_parts_have_their_share_of_the_time_and_small_ones_stand_together() -> N
     ]  # fmt: skip
 
 
-def test_a_thread_that_waits_for_work_counts_for_nothing() -> None:
-    thread = "run (threading.py:9);_work (objstore/adapters/loop.py:54)"
+@pytest.mark.parametrize("waits_in", [Loop._work, AioFiles._next])
+def test_a_thread_that_waits_for_work_counts_for_nothing(waits_in: FunctionType) -> None:
+    thread = f"run (threading.py:9);{waits_in.__qualname__} ({waits_in.__module__.replace('.', '/')}.py:54)"
     assert parts(f"{thread} 9\n{thread};seal (objstore/codec/envelope.py:3) 2", functions=False) == {
         "objstore/codec": 2
     }
