@@ -190,6 +190,7 @@ def test_any_short_range_is_right_whatever_is_kept_of_it(with_rig: Callable[[Cas
             length = chance.randint(1, min(reach, SIZE - offset))
             peeked = rig.reader.peek(rig.blobs, offset, length)
             assert peeked == (None if await rig.read(offset, length) else rig.data[offset : offset + length])
+            await asyncio.sleep(0.02)  # else a fill that it has begun would count as a fetch of the next
         assert rig.reader.sources["cache"] > rig.reader.sources["nodes"]
 
     with_rig(case)
