@@ -4,6 +4,7 @@ service        one handler per message; open_node puts everything together
 identity       which node this data folder is; rebuild: the fragment index from the volumes alone
                salvage: reading them, and old journals, where the medium does not give everything
 registers      the acceptor side of the key registers; register_rows, register_pages: rows and pages of them
+               register_lists, register_pulls: what lists and repair read of them, while some wait behind the journal
                register_changes: what a change makes of rows, journal and counters; recent: those used lately, in memory
                register_requests: what requests have to be like; fences, absent: what whole partitions refuse
 fragments      keep, verify, delete; stored: checking where it lies; puts: what arrives whole, streams: in pieces

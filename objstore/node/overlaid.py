@@ -12,6 +12,7 @@ Ahead: TypeAlias = Mapping[tuple[str, bytes], bytes | None]
 """Rows that are durable and not in the store yet, by table and key; None where a row is gone."""
 
 NONE_AHEAD: Ahead = {}
+LOOKED_THROUGH_MAX = 2048  # rows that wait, for each page; more are better put into the store, once
 
 
 def row_of(kv: KV, ahead: Ahead, table: str, key: bytes) -> bytes | None:

@@ -18,7 +18,7 @@ from objstore.model.limits import SCAN_BYTES_MAX
 from objstore.node import register_rows as rows
 from objstore.node.commit import GroupCommit
 from objstore.node.kept_pages import KeptPages
-from objstore.node.overlaid import Overlaid
+from objstore.node.overlaid import LOOKED_THROUGH_MAX, Overlaid
 from objstore.node.pace import Pace
 from objstore.node.register_changes import Whole
 from objstore.node.register_pages import NO_PAGE, UNREAD, Question, Read, list_pages, scan_page, size_of
@@ -26,7 +26,6 @@ from objstore.node.registers import RegisterStore
 from objstore.ports import KV, Buffer, Scans
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, RegScan, RegStale, Reply
 
-LOOKED_THROUGH_MAX: Final = 2048  # rows that wait, for each list; more are better put into the store, once
 _KEPT: Final = slice(2, rows.CUT)  # of a place: its key, as far as the store keeps that
 
 _Span = tuple[bytes, bytes]  # the first and the last of these that a request may show, in any partition

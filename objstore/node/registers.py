@@ -30,7 +30,8 @@ from objstore.node.journal_format import encode_drop, encode_forget
 from objstore.node.names import Names
 from objstore.node.recent import Recent
 from objstore.node.register_changes import Step, Totals, is_dead, stored
-from objstore.node.register_pages import blank_ones, look_at, pull_page
+from objstore.node.register_pages import blank_ones, look_at
+from objstore.node.register_pulls import pull
 from objstore.node.register_requests import accepts_in, check_value, checked_ballot, values_in
 from objstore.node.register_rows import NOTHING, Held
 from objstore.node.space import Space
@@ -276,9 +277,8 @@ class RegisterStore:
 
     async def pull(self, request: RegPull, payload: Buffer) -> _Answer:
         self._fence(request.partition)
-        await self._commits.flush()
         try:
-            return await asyncio.get_running_loop().run_in_executor(None, pull_page, self._kv, self._journal, request)
+            return await pull(self._kv, self._journal, self._commits, request)
         except OSError as error:
             raise self._commits.failed(error) from error
 
