@@ -1,8 +1,10 @@
 """Repair: whoever leads it watches the cluster, moves metadata and data to where they belong, and says so.
 
-service     one elected process; term: one leadership, its loops, all resumable by the next leader
+service     one elected process; office: what it works with; term: one leadership, its loops, all resumable
+slices      ... and how they share the turns of the event loop, so that the lease is kept
 controller  which nodes count as out, and what to do about the map next                              pure
 transition  from one view to the next: fence, sync, switch                            (INV-6, metadata)
+trickle     ... in small pages, while clients are under way
 planning    what operators have planned of members; remembering: the map, for a coordinator that lost it
 surveyor    what nodes hold and registers refer to, read incrementally; last_read: what is due
 following   ... of registers, as nodes tell what changed; fragment_survey: ... of fragments

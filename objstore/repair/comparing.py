@@ -1,14 +1,12 @@
 """All ballots of a partition as its owners hold them, and where they differ from each other or from what is known.
 
 A partition may have a hundred thousand registers, and the repairer has a lease to keep: so whatever goes through all of
-them is done by sets, or gives the event loop a turn now and then.
+them is done by sets, or in slices (`slices`).
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Hashable, Iterable, Mapping, Sequence
-from itertools import islice
 from typing import TypeAlias, TypeVar
 
 from objstore.engine.calls import Calls, ask
@@ -19,9 +17,10 @@ from objstore.register.acceptor import NONE
 from objstore.register.scan import hash_of
 from objstore.repair.following import Digest
 from objstore.repair.record import Record
+from objstore.repair.slices import give_way, sliced
 from objstore.wire.messages import RegPull, RegPulled
 
-AT_ONCE = 2000  # registers, between two turns: a few ms
+AT_ONCE = 2000  # registers in a slice
 LARGE = 4096  # registers of a partition: few of such are read whole at a time, for memory and for clients
 
 Ballots: TypeAlias = Mapping[NodeId, Mapping[bytes, bytes]]
@@ -64,7 +63,7 @@ async def differing(tables: Sequence[Mapping[bytes, Hashable]]) -> set[bytes]:
     found: set[bytes] = set()
     for other in tables[1:]:
         found.update([key for key, _ in tables[0].items() ^ other.items()])
-        await asyncio.sleep(0)
+        await give_way()
     return found
 
 
@@ -111,9 +110,5 @@ async def digest_of(known: Mapping[bytes, Record]) -> Digest:
     return len(known), digest
 
 
-async def in_turns(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
-    rest = iter(items)
-    while some := list(islice(rest, AT_ONCE)):
-        yield some
-        if len(some) == AT_ONCE:
-            await asyncio.sleep(0)
+def in_turns(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
+    return sliced(items, AT_ONCE)

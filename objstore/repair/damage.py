@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import heapq
 from collections.abc import Mapping, Sequence
 from itertools import islice
@@ -13,12 +12,13 @@ from objstore.model.survey import Damage, DamageKind, DamagePage, HurtShard, Why
 from objstore.repair.dispatcher import Dispatcher
 from objstore.repair.inventory import Inventory, segments_of
 from objstore.repair.parking import Parked
+from objstore.repair.slices import give_way, has_time, sliced
 from objstore.repair.tally import Harm
 
 LISTED_MAX = 500
 PER_PAGE = 100
 SHARDS_LISTED = 8  # per object
-AT_ONCE = 20_000  # between two turns of the event loop
+AT_ONCE = 2000  # in a slice
 
 
 def printable(raw: bytes) -> str:
@@ -50,17 +50,15 @@ def item_name(inventory: Inventory, segment: bytes) -> str:
 async def pages(inventory: Inventory, dispatcher: Dispatcher, as_of_ms: int, now: float) -> list[DamagePage]:
     """At least one; together the LISTED_MAX worst."""
     harmed, worst = inventory.tally.harmed(), list[tuple[int, bytes]]()
-    ranked = zip(harmed.values(), harmed, strict=True)
-    while some := list(islice(ranked, AT_ONCE)):
+    async for some in sliced(zip(harmed.values(), harmed, strict=True), AT_ONCE):
         worst = heapq.nsmallest(LISTED_MAX, worst + some)
-        await asyncio.sleep(0)
     items = []
     for place, (_, key) in enumerate(worst, 1):
         if not inventory.tally.is_harmed(key):  # since the last turn of the event loop
             continue
         items.append(_describe(inventory, dispatcher, key, place, now))
-        if items[-1].hurt_total > SHARDS_LISTED:  # it may have thousands of segments
-            await asyncio.sleep(0)
+        if items[-1].hurt_total > SHARDS_LISTED or not has_time():  # it may have thousands of segments
+            await give_way()
     groups = [items[first : first + PER_PAGE] for first in range(0, max(1, len(items)), PER_PAGE)]
     return [DamagePage(as_of_ms, len(harmed), group) for group in groups]
 

@@ -32,6 +32,7 @@ from objstore.repair.pace import Pace, Work
 from objstore.repair.parking import Parked
 from objstore.repair.planner import SegmentPlan, plan_segment
 from objstore.repair.settings import RepairSettings
+from objstore.repair.slices import give_way
 from objstore.repair.tally import Harm, Left
 
 log = logging.getLogger(__name__)
@@ -43,7 +44,7 @@ RETRY_MAX_S = 60.0
 FAILED_AFTER = 8  # attempts, after which an item counts as failed (and is still retried)
 REFILL_AT = 0.25  # of the small jobs are left when more begin: together, so that nodes wake and sync once for many
 SET_ASIDE_MAX = 32  # segments passed over because their node has enough to do
-PLANNED_AT_ONCE = 50  # between two turns of the event loop
+PLANNED_AT_ONCE = 50  # in a slice
 TRIMS_PER_ROUND = 1024
 TRIMS_S = 5.0  # after so long a round begins no more: the survey waits for it, and their node may hang
 HOLDS_UP_MOVES = 3  # attempts: who failed more often no longer keeps a rebalance waiting
@@ -207,7 +208,7 @@ class Dispatcher:
             for done, segment in enumerate(self._parking.release()):
                 self._push(segment)
                 if done % 1000 == 999:
-                    await asyncio.sleep(0)
+                    await give_way()
         now = self._clock.monotonic()
         for segment, failure in list(self.failures.items()):
             if segment not in self._inventory.flaws:
@@ -249,7 +250,7 @@ class Dispatcher:
                 break
             planned += 1
             if planned % PLANNED_AT_ONCE == 0:
-                await asyncio.sleep(0)
+                await give_way()
                 self._silence = self._ask_silence()
             failure = self.failures.get(segment)
             is_whole = segment not in self._inventory.flaws  # since a moment ago

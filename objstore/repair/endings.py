@@ -36,6 +36,7 @@ from objstore.repair.deletion import Deletion
 from objstore.repair.inventory import Inventory
 from objstore.repair.record import Record
 from objstore.repair.settings import RepairSettings
+from objstore.repair.slices import give_way
 
 log = logging.getLogger(__name__)
 
@@ -161,7 +162,7 @@ class Endings:
             for key, record in table.items():
                 if (bucket := BucketId(key[:16])) in left and record != Record(record.ballot, dead=record.dead):
                     left[bucket].append(key)
-            await asyncio.sleep(0)
+            await give_way()
         for bucket, keys in left.items():
             await self._forget_bucket(bucket, bool(keys))
         return [key for keys in left.values() for key in keys]

@@ -26,6 +26,7 @@ from objstore.register.acceptor import NONE
 from objstore.register.scan import hash_of
 from objstore.repair.reading import StateOf
 from objstore.repair.record import Record
+from objstore.repair.slices import give_way
 from objstore.wire.messages import (
     NodeStatsReply,
     RegChanged,
@@ -40,7 +41,7 @@ WIDTH = 16  # calls in flight
 KEYS_MAX = 512  # of one partition: a node takes a few ms for them
 PAGE_KEYS = 64  # ... and for so many a fraction of one
 BACKLOG_KEYS = 128  # their rows may have to come from the disk
-SORTED_AT_ONCE = 1000  # keys, between two turns of the event loop
+SORTED_AT_ONCE = 250  # keys in a slice
 LISTEN_S = 1.0  # nodes remember a few thousand changes
 
 Digest = tuple[int, int]
@@ -56,10 +57,10 @@ class Part(NamedTuple):
 
 
 @contextmanager
-def listening(nodes: Collection[NodeId], *listeners: Callable[[NodeId], Awaitable[None]]) -> Iterator[None]:
+def listening(nodes: Collection[NodeId], *listeners: Callable[[NodeId], Awaitable[object]]) -> Iterator[None]:
     """Around a look, which may take longer than nodes remember. Each for itself: one may hang."""
 
-    async def again_and_again(listen: Callable[[NodeId], Awaitable[None]], node: NodeId) -> None:
+    async def again_and_again(listen: Callable[[NodeId], Awaitable[object]], node: NodeId) -> None:
         while True:
             await asyncio.sleep(LISTEN_S)
             await listen(node)
@@ -95,7 +96,7 @@ class FollowedRegisters:
         for count, key in enumerate(dict.fromkeys(heard), 1):  # each is told by several
             self._changed.setdefault(topology.partition_of_register(RegisterKey.unpack(key)), {})[key] = False
             if not count % SORTED_AT_ONCE:
-                await asyncio.sleep(0)
+                await give_way()
 
     async def listen(self, node: NodeId) -> None:
         """The next `hear` has what it tells."""

@@ -6,7 +6,6 @@ again, it would never end: so nodes are heard while a look goes on, and a list w
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from itertools import chain, islice, repeat
@@ -19,6 +18,7 @@ from objstore.model.ids import NodeId
 from objstore.ports import Clock
 from objstore.repair.holdings import Holdings
 from objstore.repair.last_read import LastRead
+from objstore.repair.slices import give_way
 from objstore.wire.fragments import FRAGMENT_CHANGE
 from objstore.wire.messages import FragChanged, FragChanges, FragList, FragListed, NodeStatsReply
 
@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 WIDTH = 16  # calls in flight
 LIST_LIMIT = 8192
-TAKEN_AT_ONCE = 1000  # changes, between two turns of the event loop
+TAKEN_AT_ONCE = 500  # changes in a slice
 
 _Signature = tuple[int, int]  # of a partition on a node: the start of its process, and changes since
 
@@ -70,7 +70,7 @@ class FragmentSurvey:
                 continue
             found = self._due_on(node, _signatures(stats[node], partitions), told.get(node), needed, now)
             due += [(node, partition) for partition in found]
-            await asyncio.sleep(0)
+            await give_way()
         due.sort(key=lambda one: one[1])  # all nodes of a partition close together in time
         missing = 0
 
@@ -167,7 +167,7 @@ class FragmentSurvey:
         last = list({change[1]: change for change in FRAGMENT_CHANGE.iter_unpack(changes)}.values())
         for at in range(0, len(last), TAKEN_AT_ONCE):
             if at:
-                await asyncio.sleep(0)
+                await give_way()
             if not self._holdings.change(node, last[at : at + TAKEN_AT_ONCE]):
                 return False
         return True

@@ -16,7 +16,6 @@ have replaced or deleted goes as fast as they do that, or disks would fill up wi
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
@@ -45,6 +44,7 @@ from objstore.repair.endings import Endings
 from objstore.repair.inventory import Inventory
 from objstore.repair.record import Record
 from objstore.repair.settings import RepairSettings
+from objstore.repair.slices import give_way
 from objstore.wire.messages import FragHead, Ok
 
 log = logging.getLogger(__name__)
@@ -254,7 +254,7 @@ class Garbage:
         younger = max(horizon, self._ms_ago(DRAINED_AGE_S)) if drained else horizon
         for seen, segment in enumerate(list(inventory.listed())):
             if seen % 2000 == 1999:
-                await asyncio.sleep(0)
+                await give_way()
             blob = BlobId(segment[:16])
             made_ms = uuid7_ms(blob)
             if made_ms > younger or inventory.knows(blob):

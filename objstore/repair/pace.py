@@ -20,6 +20,7 @@ from objstore.model.limits import MIB
 from objstore.model.manifest import BlobRef
 from objstore.model.survey import Budget
 from objstore.ports import Buffer, Clock
+from objstore.repair.slices import my_turn
 from objstore.repair.throttle import FLOOR, WEIGHT_MIN, Throttle
 from objstore.wire.messages import FragHead, FragPut, FragRead, FragWrite, NodeStats, NodeStatsReply, Reply, Request
 
@@ -91,13 +92,13 @@ class Pace:
     @property
     def window_bytes(self) -> int:
         """What an operation may read: a client that comes while it goes on waits for most of it."""
-        most = SMALL_WINDOW_BYTES if self._gives_way else WINDOW_BYTES
+        most = SMALL_WINDOW_BYTES if self.gives_way else WINDOW_BYTES
         return min(most, self.budget * OPERATION_S) if isinstance(self.budget, int) else most
 
     def weight_of_job(self, size: int) -> float:
         """As what part of a job one counts that writes so many bytes. Where repair is held back, more jobs would only
         wait, and keep a pause or what is more urgent waiting."""
-        return 1.0 if self._gives_way or isinstance(self.budget, int) else self._weight(size)
+        return 1.0 if self.gives_way or isinstance(self.budget, int) else self._weight(size)
 
     @property
     def why_slow(self) -> str:
@@ -131,7 +132,7 @@ class Pace:
         clients would wait for a disk that has all their syncs to do. But none is passed for longer than PASSED_S.
 
         The one that ends a job has no size; but clients notice that it syncs and reads all that was `written`."""
-        weight = self._weight(size or written * self._gives_way)
+        weight = self._weight(size or written * self.gives_way)
         if self._waiting or not self._has_room(weight):
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             now = self._clock.monotonic()
@@ -153,11 +154,11 @@ class Pace:
 
     def _weight(self, size: int) -> float:
         """A multiple of WEIGHT_MIN, so that sums are exact."""
-        whole = WHOLE_BYTES if self._gives_way else ALONE_WHOLE_BYTES
+        whole = WHOLE_BYTES if self.gives_way else ALONE_WHOLE_BYTES
         return min(1.0, WEIGHT_MIN * max(1, round(size / whole / WEIGHT_MIN)))
 
     @property
-    def _gives_way(self) -> bool:
+    def gives_way(self) -> bool:
         return self.budget != "unlimited" and self._throttle.among_clients
 
     def _has_room(self, weight: float) -> bool:
@@ -237,6 +238,7 @@ class Timed:
         seconds = self._clock.monotonic() - began
         for _, body in found.bodies.values() if found else ():
             self._pace.observe_file(len(body), seconds)
+        await my_turn()
         return found
 
 

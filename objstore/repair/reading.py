@@ -154,13 +154,14 @@ async def pull_whole(
     place, is_wanted = {key: i for i, key in enumerate(held)}, set(wanted).__contains__
     position, floor = 0, b""  # everything up to here has been seen
     found: list[Whole] = []
-    size = 0
+    size, last = 0, -1
     while position < len(wanted):
-        first = last = place[wanted[position]]
-        for key in wanted[position + 1 : position + limits.SCAN_RECORDS_MAX]:
-            if place[key] > min(last + 1 + GAP_MAX, first + limits.SCAN_RECORDS_MAX - 1):
-                break
-            last = place[key]
+        if (first := place[wanted[position]]) > last:  # else the page before was shorter than asked for
+            last = first
+            for key in wanted[position + 1 : position + limits.SCAN_RECORDS_MAX]:
+                if place[key] > min(last + 1 + GAP_MAX, first + limits.SCAN_RECORDS_MAX - 1):
+                    break
+                last = place[key]
         request = RegPull(partition, max(floor, held[first - 1] if first else b""), last - first + 1)
         page, data = await ask(calls, node, request, RegPulled, timeout_s=limits.RPC_TIMEOUT_S)
         for one in records_of(page, data):

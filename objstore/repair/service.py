@@ -27,10 +27,12 @@ from objstore.model.errors import ObjstoreError
 from objstore.notify.sender import Sender
 from objstore.ports import Clock, Random, Transport
 from objstore.pulse import pause
+from objstore.repair.office import Office
 from objstore.repair.own_calls import OwnPeers
 from objstore.repair.remembering import put_back
 from objstore.repair.settings import RepairSettings
-from objstore.repair.term import Office, Term
+from objstore.repair.slices import in_one_line
+from objstore.repair.term import Term
 
 log = logging.getLogger(__name__)
 
@@ -111,8 +113,9 @@ class Repairer:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_leadership())
             term = await self._begin_term()
-            for loop in term.loops:
-                group.create_task(loop())
+            with in_one_line():
+                for loop in term.loops:
+                    group.create_task(loop())
 
     async def _watch_leadership(self) -> None:
         await self._election.until_deposed()

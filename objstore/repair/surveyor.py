@@ -32,6 +32,7 @@ from objstore.repair.fragment_survey import FragmentSurvey
 from objstore.repair.inventory import Inventory
 from objstore.repair.last_read import LastRead
 from objstore.repair.reading import StateOf, read_record, scan_states
+from objstore.repair.slices import give_way, has_time
 from objstore.wire.messages import (
     NodeStats,
     NodeStatsReply,
@@ -43,8 +44,11 @@ log = logging.getLogger(__name__)
 
 STATS_TIMEOUT_S = 1.0
 WIDTH = 16  # calls in flight
-JUDGED_AT_ONCE = 1000  # between two turns of the event loop; with fewer, jobs and transitions leave the survey no time
-LOADED_AT_ONCE = 100  # registers, for the same reason; up to WIDTH partitions are loaded side by side
+JUDGED_AT_ONCE = 50  # in a slice,
+JUDGED_SLICES = (
+    20  # ... and so many in a turn that has time: with one, jobs and transitions would leave the survey none
+)
+LOADED_AT_ONCE = 100  # registers in a slice
 LARGE_AT_ONCE = 2
 BACKLOGS_AT_ONCE = 4
 BACKLOG_ROUNDS = 8  # each is a fraction of the one before, unless writers are faster than the survey
@@ -108,7 +112,7 @@ class Surveyor:
         and lacks a partition; or replicas differ, and only the next look tells a write on its way from a missed one."""
         is_first, self._has_failed = not self.stats, False
         self.stats = await self._ask_all(topology)
-        with following.listening(self.stats, self._registers.listen, self._fragments.listen):
+        with following.listening(self.stats, self._registers.listen, self._fragments.listen, self._ask):
             await self._read(topology)
         self.complete = True
         is_unsure = is_first and (self._has_failed or any(look.suspects for look in self._meta.values()))
@@ -135,24 +139,33 @@ class Surveyor:
             self.listed = await self._fragments.read(self.stats, topology.map.partitions, needed)
             self._data_rest = counters if self._fragments.rests(self.stats) else None
         self.inventory.end_look()
+        await self._judge()
+
+    async def _judge(self) -> None:
         while not self.inventory.is_judged:
-            self.inventory.judge(JUDGED_AT_ONCE)
-            await asyncio.sleep(0)
+            for _ in range(JUDGED_SLICES):
+                self.inventory.judge(JUDGED_AT_ONCE)
+                if self.inventory.is_judged or not has_time():
+                    break
+            await give_way()
 
     async def _ask_all(self, topology: Topology) -> dict[NodeId, NodeStatsReply]:
-        answers: dict[NodeId, NodeStatsReply] = {}
+        answers: dict[NodeId, NodeStatsReply | None] = {}
 
         async def one(node: NodeId) -> None:
-            try:
-                reply, _ = await ask(self._calls, node, NodeStats(True), NodeStatsReply, timeout_s=STATS_TIMEOUT_S)
-            except ObjstoreError as error:
-                log.debug("survey: node %s does not answer: %s", node, error)
-            else:
-                answers[node] = reply
+            answers[node] = await self._ask(node, STATS_TIMEOUT_S)
 
         asked = [node for node in topology.node_ids if self._calls.is_up(node)]
         await in_parallel(len(asked), asked, one)
-        return {node: answers[node] for node in asked if node in answers}
+        return {node: stats for node in asked if (stats := answers[node]) is not None}
+
+    async def _ask(self, node: NodeId, timeout_s: float = limits.RPC_TIMEOUT_S) -> NodeStatsReply | None:
+        """Also while a look goes on: by these answers the pace knows of clients, and it soon forgets them."""
+        try:
+            return (await ask(self._calls, node, NodeStats(True), NodeStatsReply, timeout_s=timeout_s))[0]
+        except ObjstoreError as error:
+            log.debug("survey: node %s does not answer: %s", node, error)
+            return None
 
     # --- registers ---
 
@@ -240,7 +253,7 @@ class Surveyor:
         due: dict[int, tuple[NodeId, ...]] = {}
         for partition in range(topology.map.partitions):
             if partition and not partition % 1024:
-                await asyncio.sleep(0)
+                await give_way()
             look = self._meta.get(partition) or self._meta.setdefault(partition, _Meta())
             if partition not in moved and look.rests:
                 look.known_at = now
@@ -443,7 +456,7 @@ class Surveyor:
                     found = [one for one in page if one.ballot != NONE]  # else it was forgotten since
                     for at in range(0, len(found), LOADED_AT_ONCE):
                         uploads |= self._take(topology, partition, found[at : at + LOADED_AT_ONCE], needed)
-                        await asyncio.sleep(0)
+                        await give_way()
             self._registers.loaded(partition)
         finally:  # what was read before a call failed is not read again
             if uploads:

@@ -16,6 +16,7 @@ Whoever writes or deletes asks `is_leader` right before.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
@@ -23,16 +24,10 @@ from dataclasses import dataclass
 import msgspec
 
 from objstore.cluster.detector import FailureDetector, Health, Status
-from objstore.cluster.directory import Directory
-from objstore.cluster.port import DAMAGE, MAP_KEY, SURVEY_KEY, Coordinator
+from objstore.cluster.port import DAMAGE, MAP_KEY, SURVEY_KEY
 from objstore.cluster.topology import read_leases
-from objstore.engine.engine import Operations
-from objstore.engine.peers import Peers
-from objstore.engine.reading import BlobReader
 from objstore.engine.rebuilding import Rebuilder
-from objstore.engine.registers import Registers
-from objstore.engine.short_circuit import ShortCircuit
-from objstore.engine.writing import BlobWriter
+from objstore.engine.tasks import meanwhile
 from objstore.inventory.worker import InventoryWorker
 from objstore.lifecycle.worker import LifecycleWorker
 from objstore.model.cluster import ClusterMap, Level, NodeLease, decode_map, is_at_least
@@ -40,10 +35,8 @@ from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.plan import describe
 from objstore.model.survey import DamagePage, Survey, decode_survey, encode_damage, encode_survey
-from objstore.notify.sender import Sender
 from objstore.notify.sweeper import Sweeper
-from objstore.ports import Clock, Random
-from objstore.pulse import pause
+from objstore.pulse import pause, pause_until
 from objstore.repair.account import Account, Picture, take_picture
 from objstore.repair.antientropy import AntiEntropy
 from objstore.repair.controller import Begin, CarryOut, Continue, Drop, Replace, decide, more_out_soon, waiting_for
@@ -51,15 +44,16 @@ from objstore.repair.damage import pages
 from objstore.repair.dispatcher import Dispatcher, Silence
 from objstore.repair.findings import Findings
 from objstore.repair.garbage import Garbage
+from objstore.repair.office import Office
 from objstore.repair.orders import Orders
 from objstore.repair.pace import Pace, Timed
 from objstore.repair.planning import Planning
 from objstore.repair.remembering import put_back
 from objstore.repair.report import Ledger
-from objstore.repair.settings import RepairSettings
 from objstore.repair.surveyor import Surveyor
 from objstore.repair.tombstones import Tombstones
 from objstore.repair.transition import Step, Transition, Versioned, release_journals
+from objstore.repair.trickle import Trickle, has_margin
 from objstore.repair.usage import UsageBoard
 
 log = logging.getLogger(__name__)
@@ -84,23 +78,6 @@ class _Rest:
     seen: tuple[int, ...]
     leases: Mapping[NodeId, NodeLease]
     until: float  # monotonic
-
-
-@dataclass(frozen=True, slots=True)
-class Office:
-    """What every term of a process works with."""
-
-    name: str
-    is_leader: Callable[[], bool]
-    coordinator: Coordinator
-    directory: Directory
-    peers: Peers
-    registers: Registers
-    clock: Clock
-    random: Random
-    settings: RepairSettings
-    sender: Sender | None = None  # of event notifications; None: they are not looked after here
-    short: ShortCircuit | None = None
 
 
 class Term:
@@ -134,7 +111,8 @@ class Term:
         self._antientropy = AntiEntropy(office.peers, office.registers.settle)
         self._tombstones = Tombstones(office.peers, clock, inventory, settings.tombstone_age_s)
         self._garbage = Garbage(office.peers, office.registers, inventory, clock, settings)
-        self._transition = Transition(office.peers, office.coordinator, office.registers.settle)
+        trickle = Trickle(office.peers, clock, lambda: self._pace.gives_way and has_margin(self._map, office.peers))
+        self._transition = Transition(trickle, office.coordinator, office.registers.settle)
         self._planning = Planning(office.coordinator, self._transition, clock)
         office.peers.told_map.clear()  # they may have heard of later maps since the last term
         self._held_up = ""  # why the transition does not go on
@@ -143,7 +121,7 @@ class Term:
         self._findings = Findings()
         self._usage_board = UsageBoard(office.coordinator)
         self._sweeper = Sweeper(office.registers, office.sender, inventory.pending) if office.sender else None
-        operations = _operations(office)
+        operations = office.operations()
         self._lifecycle = LifecycleWorker(operations, office.coordinator, clock, office.random, settings.lifecycle)
         self._reports = InventoryWorker(
             operations, office.coordinator, clock, office.random, day_ms=settings.lifecycle.day_ms
@@ -236,7 +214,9 @@ class Term:
                 step = Step(now, step.held_up or held_up)
             return await self._took(now, step)
         if isinstance(action, Continue):
-            return await self._took(now, await self._transition.advance(now))
+            with meanwhile(self._keep_observing()):
+                step = await self._transition.advance(now)
+            return await self._took(now, step)
         self._held_up = ""
         if not now.map.recovering and self._clock.monotonic() - self._forgot_at >= FORGET_S:
             self._forgot_at = self._clock.monotonic()
@@ -275,6 +255,13 @@ class Term:
             known = before.get(node)
             if known is not None and _is_news(known.status, health.status):
                 self._note(f"node {self._map.names_of([node])} is {health.status.value}")
+
+    async def _keep_observing(self) -> None:
+        """A step may take minutes, and the detector counts only time in which it has looked."""
+        while True:
+            await pause(self._settings.interval_s)
+            with contextlib.suppress(ObjstoreError):  # the next step tells of it
+                self._observe(await read_leases(self._coordinator))
 
     def _judged(self) -> dict[NodeId, Health]:
         """The health of members; those whose return an operator does not wait for are out."""
@@ -346,7 +333,9 @@ class Term:
         self._dispatcher.hurry(blobs)
 
     async def work(self) -> None:
-        await self._looked.wait()
+        while not self._looked.is_set():
+            self._pace.step(None)  # metadata may move already
+            await pause_until(self._looked, self._settings.interval_s)
         await self._dispatcher.work()
 
     async def tend(self) -> None:
@@ -470,12 +459,6 @@ class Term:
         notify = self._sweeper.report if self._sweeper is not None else []
         lifecycle, returning = self._lifecycle.shown, self._garbage.returning
         return msgspec.structs.replace(told, notify=notify, lifecycle=lifecycle, returning=returning)
-
-
-def _operations(office: Office) -> Operations:
-    """What a gateway can do with buckets and objects."""
-    peers = office.peers
-    return Operations(office.registers, BlobWriter(peers), BlobReader(peers), office.clock, office.random)
 
 
 def _last_survey(raw: bytes) -> Survey | None:

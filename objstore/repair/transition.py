@@ -24,7 +24,6 @@ changed by compare-and-swap.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -50,6 +49,7 @@ from objstore.repair.controller import room_for_out
 from objstore.repair.fencing import fence, is_blank, large_ones, shed
 from objstore.repair.ports import Settle
 from objstore.repair.reading import Whole, installing, look_at, pull_whole
+from objstore.repair.slices import give_way
 from objstore.wire.messages import (
     Ok,
     RecDone,
@@ -352,7 +352,7 @@ class Transition:
         for key in sorted(dict.fromkeys(chain.from_iterable(lacking.values()))):
             by_source.setdefault(best[key][1], []).append(key)
         for source, keys in by_source.items():
-            await asyncio.sleep(0)
+            await give_way()
             held = sorted([key for key, (accepted, _) in sources[source].ballots.items() if accepted != _ZERO])
             async for page in pull_whole(self._calls, source, partition, held, keys):
                 await in_parallel(WIDTH, lacking, partial(self._install, partition, tag, page, lacking))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from objstore.model.ids import BucketId
 from objstore.model.records import Space
 from objstore.model.survey import Damage, HurtShard
@@ -58,7 +60,9 @@ def test_the_worst_come_first_and_each_says_where_why_and_what_next() -> None:
     run(main, 1)
 
 
-def test_what_is_deleted_while_the_list_is_made_is_not_in_it() -> None:
+def test_what_is_deleted_while_the_list_is_made_is_not_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("objstore.repair.damage.AT_ONCE", 2)
+
     async def main() -> None:
         bench = Bench(2)
         listing = asyncio.create_task(listed(bench))
