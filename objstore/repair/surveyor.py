@@ -45,9 +45,7 @@ log = logging.getLogger(__name__)
 STATS_TIMEOUT_S = 1.0
 WIDTH = 16  # calls in flight
 JUDGED_AT_ONCE = 50  # in a slice,
-JUDGED_SLICES = (
-    20  # ... and so many in a turn that has time: with one, jobs and transitions would leave the survey none
-)
+JUDGED_SLICES = 20  # ... and so many while a turn has time: with one, jobs and transitions leave the survey none
 LOADED_AT_ONCE = 100  # registers in a slice
 LARGE_AT_ONCE = 2
 BACKLOGS_AT_ONCE = 4
