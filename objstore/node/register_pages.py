@@ -271,49 +271,49 @@ def pull_page(kv: KV, journal: rows.Values, request: RegPull) -> tuple[RegPulled
     fence = rows.read_fence(kv, request.partition)  # before the floor and the rows, see objstore.node.registers
     floor = rows.read_floor(kv, request.partition)
     reserved = rows.read_reserved(kv, request.partition)
-    start = rows.place_of(request.partition, request.after + b"\x00" if request.after else b"")
+    start = rows.place_of(request.partition, request.after + b"\x00")
     end = successor(rows.place_of(request.partition, b""))
-    with_promises = request.promises and request.ballots_only
-    if request.ballots_only and not with_promises:  # as the survey reads whole partitions: column by column
-        places, accepted, _ = rows.written(kv, start, end, limit=request.limit + 1)
-        names, told = [place[2:] for place in places[: request.limit]], b"".join(accepted[: request.limit])
-        return RegPulled(names, told, [], [], [], len(places) > request.limit, fence, b"", floor, reserved), b""
-    keys: list[bytes] = []
-    ballots = bytearray()
-    promises = bytearray()
-    values: list[rows.Held] = []
-    size = 0
-    more = False
-    for row in rows.ordered(kv, start, end, page=min(rows.PAGE, request.limit + _AHEAD)):
-        if not row.is_written and (not with_promises or len(row.place) == 2):
-            continue
-        weight = len(row.place)
-        if not request.ballots_only:
-            weight += len(row.listing) + row.state_length + row.data_length
-        if keys and (len(keys) == request.limit or size + weight > limits.SCAN_BYTES_MAX):
-            more = True
-            break
-        ballot = row.accepted
-        if not request.ballots_only:
-            held = rows.complete(kv, row, journal)
-            if held.acceptor.accepted == NONE:
-                continue  # dropped since
-            ballot = held.acceptor.accepted
-            values.append(held)
-        keys.append(row.place[2:])
-        ballots += ballot
-        promises += row.promised if with_promises else b""
-        size += weight
+    if request.ballots_only:  # whole partitions are read so: column by column
+        limit = request.limit
+        promised: list[bytes] = []
+        if request.promises:
+            places, accepted, promised = rows.ballots(kv, start, end, limit=limit + 1)
+        else:
+            places, accepted, _ = rows.written(kv, start, end, limit=limit + 1)
+        names, told, promises = [place[2:] for place in places[:limit]], accepted[:limit], promised[:limit]
+        more = len(places) > limit
+        return RegPulled(names, b"".join(told), [], [], [], more, fence, b"".join(promises), floor, reserved), b""
+    keys, values, more = _values(kv, journal, start, end, request.limit)
     reply = RegPulled(
         keys,
-        bytes(ballots),
+        b"".join([held.acceptor.accepted for held in values]),
         [held.listing for held in values],
         [held.state for held in values],
         [len(held.data) for held in values],
         more,
         fence,
-        bytes(promises),
+        b"",
         floor,
         reserved,
     )
-    return reply, b"".join(held.data for held in values)
+    return reply, b"".join([held.data for held in values])
+
+
+def _values(
+    kv: KV, journal: rows.Values, start: bytes, end: bytes | None, limit: int
+) -> tuple[list[bytes], list[Held], bool]:
+    """A page of keys and of what they hold, and whether there are more."""
+    keys: list[bytes] = []
+    values: list[Held] = []
+    size = 0
+    for row in rows.ordered(kv, start, end, page=min(rows.PAGE, limit + _AHEAD)):
+        if not row.is_written:
+            continue
+        size += len(row.place) + len(row.listing) + row.state_length + row.data_length
+        if keys and (len(keys) == limit or size > limits.SCAN_BYTES_MAX):
+            return keys, values, True
+        held = rows.complete(kv, row, journal)
+        if held.acceptor.accepted != NONE:  # else dropped since
+            keys.append(row.place[2:])
+            values.append(held)
+    return keys, values, False

@@ -17,6 +17,7 @@ import hashlib
 import heapq
 import struct
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import NamedTuple, Protocol
 
 import msgspec
@@ -45,6 +46,7 @@ _HASH = 16  # of a longer one follow this many bytes of hash: 496 bytes, so neve
 _WHOLE, _POINTING = _FORMATS = 1, 2  # of a row: the second ends with a spot
 _ROW = struct.Struct(">B16s16sIIIH")  # format, promised, accepted, lengths of listing, state, data, and long place
 _HEAD = struct.Struct(">B16x16sI")  # of a row: format, accepted, length of listing
+_PROMISED, _ACCEPTED = slice(1, 17), slice(17, 33)  # of a row
 _PARTITION = struct.Struct(">H")
 _TAG = struct.Struct(">Q")
 _GROUP_PAGE = 256
@@ -237,6 +239,18 @@ def _columns(found: Rows, limit: int, *, is_all: bool) -> Written | None:
     for column in page:
         del column[limit:]
     return page
+
+
+def ballots(kv: Scans, start: bytes, end: bytes | None, *, limit: int) -> tuple[list[bytes], list[bytes], list[bytes]]:
+    """Of the first rows with start <= place < end, also of those with a promise alone: places, accepted, promised."""
+    if len(start) <= CUT and (end is None or len(end) <= CUT):
+        scan = kv.with_seals if isinstance(kv, SealedKV) else kv.scan
+        found, least = scan(REG, start, end, limit=limit), _ROW.size
+        places = [place for place, raw in found if len(place) <= CUT and len(raw) >= least and raw[0] in _FORMATS]
+        if len(places) == len(found):
+            return places, [raw[_ACCEPTED] for _, raw in found], [raw[_PROMISED] for _, raw in found]
+    some = list(islice(ordered(kv, start, end, page=min(PAGE, limit)), limit))
+    return [row.place for row in some], [row.accepted for row in some], [row.promised for row in some]
 
 
 def load(kv: KV, place: bytes, journal: Values | None, *, ahead: Ahead = NONE_AHEAD) -> Held:

@@ -10,6 +10,7 @@ import pytest
 from objstore.node.journal_format import encode_promise
 from objstore.node.register_rows import CUT, reservation
 from objstore.node.service import NodeService
+from objstore.register.acceptor import NONE
 from objstore.wire.messages import RegAccept, RegPrepare, RegPull, RegPulled, RegReserve
 from tests.unit.node.rig import Rig, ask, ballot, level, with_node
 from tests.unit.node.test_ahead import TAG, P, accept
@@ -76,5 +77,29 @@ def test_a_reservation_that_waits_is_told_with_every_page() -> None:
         await level(node)
         await node._commits.submit(reservation(P, ballot(5)), records=[encode_promise(P, b"", ballot(5))], light=True)
         assert (await pulled(node, RegPull(P, key(b"a"), 1)))[0].reserved == ballot(5)
+
+    with_node(test)
+
+
+@pytest.mark.parametrize("stem", [b"", b"x" * CUT], ids=["short", "cut"])
+@pytest.mark.parametrize("limit", [1, 3, 99])
+def test_pages_of_promises_have_every_register_once_and_in_order(limit: int, stem: bytes) -> None:
+    async def test(rig: Rig, node: NodeService) -> None:
+        expected = []
+        for time, name in enumerate([one + b"%d" % n for one in (b"a", b"m" + stem, b"z") for n in range(6)], 10):
+            if time % 3:
+                await accept(node, name, time)
+            if time % 3 != 1:
+                await ask(node, RegPrepare(P, TAG, key(name), ballot(time + 50)))
+            expected.append((key(name), ballot(time) if time % 3 else NONE, ballot(time + 50 * (time % 3 != 1))))
+        await ask(node, RegReserve(P, TAG, ballot(5)))
+        await ask(node, RegPrepare(P + 1, TAG, key(b"of the next partition"), ballot(1)))
+        found: list[tuple[bytes, bytes, bytes]] = []
+        while len(found) < len(expected):
+            page, _ = await pulled(node, RegPull(P, found[-1][0] if found else b"", limit, True, True))
+            ballots = [(page.ballots[at : at + 16], page.promises[at : at + 16]) for at in range(0, 16 * limit, 16)]
+            found += [(one, *its) for one, its in zip(page.keys, ballots, strict=False)]
+            assert page.keys and page.more is (len(found) < len(expected))
+        assert found == expected
 
     with_node(test)
