@@ -22,7 +22,7 @@ from objstore.cluster.port import PLAN_KEY, Coordinator
 from objstore.model.cluster import ClusterMap, NodeLease
 from objstore.model.errors import InvalidRequest
 from objstore.model.ids import NodeId
-from objstore.model.plan import Plan, decode_plan, describe, encode_plan
+from objstore.model.plan import Plan, decode_plan, encode_plan
 from objstore.model.survey import Survey
 from objstore.placement.preview import planned_map
 from objstore.placement.safety import Evidence, refusals
@@ -93,8 +93,6 @@ class Planning:
         self.waits = step.held_up
         if plan.state == "begun" and not begins:
             await self._set(msgspec.structs.replace(plan, state="applied"))
-        if step.now.revision != now.revision:
-            log.info("the plan begins: %s", ", ".join(map(describe, plan.changes)))
         return step
 
     def _judge(
