@@ -5,27 +5,53 @@ a higher ballot, or has a floor above this one, refuses. Then a full round write
 another value: the newest accept can be one that a minority has and nobody chose. Not so a tombstone that the other one
 has forgotten already: it is forgotten by all in a later round (`objstore.repair.tombstones`). A partition that is
 between two owner sets is left to the transition.
+
+A node that was away lacks thousands, and a message costs more than the accept in it. So they travel in pages, as those
+of a gateway do; whatever is not simply taken there is sent again alone.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from itertools import accumulate, compress
+from typing import NamedTuple
 
-from objstore.engine.calls import Calls, in_parallel
+from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError, StaleEpoch
 from objstore.model.ids import NodeId
 from objstore.model.records import RegisterKey, register_of
 from objstore.placement.topology import Topology
+from objstore.register.acceptor import NONE
 from objstore.register.forgetting import tombstone
+from objstore.repair.comparing import in_turns
 from objstore.repair.ports import Settle
 from objstore.repair.surveyor import Dispute
-from objstore.wire.messages import RegAccept, RegAccepted, RegRead, RegRefused, RegStale, RegState
+from objstore.wire.messages import (
+    RegAccept,
+    RegAccepted,
+    RegAccepts,
+    RegRead,
+    RegReads,
+    RegRefused,
+    RegStale,
+    RegState,
+    RegStates,
+    RegTaken,
+)
 
 log = logging.getLogger(__name__)
 
-WIDTH = 16
+WIDTH = 16  # registers that go alone, at a time; so few of a partition all do
+PAGE = 32  # registers, for which a node takes 1 or 2 ms
+PAGES_AT_ONCE = 4
+
+
+class _Page(NamedTuple):
+    source: NodeId
+    lagging: NodeId
+    disputes: Sequence[Dispute]
 
 
 class AntiEntropy:
@@ -39,6 +65,10 @@ class AntiEntropy:
         if len(view.sets) > 1:
             return 0
         failed = 0
+        alone = dict.fromkeys(disputes if len(disputes) <= WIDTH else ())
+
+        async def many(page: _Page) -> None:
+            alone.update(dict.fromkeys(await self._send_page(partition, view.tag, page)))
 
         async def one(dispute: Dispute) -> None:
             nonlocal failed
@@ -51,8 +81,42 @@ class AntiEntropy:
                 failed += 1
                 log.info("metadata repair, partition %d: %s", partition, error)
 
-        await in_parallel(WIDTH, disputes, one)
+        if not alone:
+            await in_parallel(PAGES_AT_ONCE, await _pages(disputes), many)
+        await in_parallel(WIDTH, alone, one)
         return failed
+
+    async def _send_page(self, partition: int, tag: int, page: _Page) -> Sequence[Dispute]:
+        """Returns those that have to be sent alone. What has arrived since the look is not sent: among several a repeat
+        cannot be told from a refusal."""
+        if not (self._calls.is_up(page.source) and self._calls.is_up(page.lagging)):
+            return page.disputes
+        try:
+            held, _ = await self._read(page.lagging, partition, tag, page.disputes, with_data=False)
+            pairs = zip(page.disputes, held.states, strict=True)
+            lacking = [one for one, state in pairs if state is None or state.accepted < one.ballot]
+            if not lacking:
+                return ()
+            held, data = await self._read(page.source, partition, tag, lacking, with_data=True)
+            found = zip(lacking, held.states, held.data_lengths, accumulate(held.data_lengths), strict=True)
+            values = [
+                (RegAccept(partition, tag, one.key, state.accepted, state.listing, state.state), data[end - size : end])
+                for one, state, size, end in found
+                if state is not None and state.accepted != NONE
+            ]
+            accepts = RegAccepts([accept for accept, _ in values], [len(its) for _, its in values])
+            payload = b"".join([its for _, its in values])
+            told, _ = await ask(self._calls, page.lagging, accepts, RegTaken, payload, timeout_s=limits.RPC_TIMEOUT_S)
+        except ObjstoreError:  # may be of one of them, or of the kind of message
+            return page.disputes
+        taken = {accept.key for accept in compress(accepts.accepts, told.taken)}
+        return [one for one in lacking if one.key not in taken]
+
+    async def _read(
+        self, node: NodeId, partition: int, tag: int, disputes: Sequence[Dispute], *, with_data: bool
+    ) -> tuple[RegStates, bytes | memoryview]:
+        request = RegReads([RegRead(partition, tag, one.key, with_data) for one in disputes])
+        return await ask(self._calls, node, request, RegStates, timeout_s=limits.RPC_TIMEOUT_S)
 
     async def _send_again(self, partition: int, tag: int, dispute: Dispute) -> None:
         request = RegRead(partition, tag, dispute.key)
@@ -83,3 +147,12 @@ class AntiEntropy:
         request = RegRead(accept.partition, accept.tag, accept.key, with_data=False)
         held, _ = await self._calls.call(node, request, timeout_s=limits.RPC_TIMEOUT_S)
         return isinstance(held, RegState) and not any(held.accepted) and held.floor >= dead.floor
+
+
+async def _pages(disputes: Sequence[Dispute]) -> list[_Page]:
+    between: dict[tuple[NodeId, NodeId], list[Dispute]] = {}
+    async for some in in_turns(disputes):
+        for one in some:
+            for node in one.lagging:
+                between.setdefault((one.source, node), []).append(one)
+    return [_Page(*nodes, its[at : at + PAGE]) for nodes, its in between.items() for at in range(0, len(its), PAGE)]

@@ -15,8 +15,8 @@ import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
-from itertools import chain, compress
-from operator import attrgetter, ne
+from itertools import chain
+from operator import attrgetter
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
@@ -30,7 +30,7 @@ from objstore.repair import comparing, following
 from objstore.repair.following import Digest, FollowedRegisters, Part, evened, turned
 from objstore.repair.fragment_survey import FragmentSurvey
 from objstore.repair.inventory import Inventory
-from objstore.repair.last_read import LastRead
+from objstore.repair.last_read import Counters, LastRead, moved
 from objstore.repair.reading import StateOf, read_record, scan_states
 from objstore.repair.slices import give_way, has_time
 from objstore.wire.messages import (
@@ -50,9 +50,8 @@ LOADED_AT_ONCE = 100  # registers in a slice
 LARGE_AT_ONCE = 2
 BACKLOGS_AT_ONCE = 4
 BACKLOG_ROUNDS = 8  # each is a fraction of the one before, unless writers are faster than the survey
+MANY_DISPUTES = 256  # of a partition: it waits for them to be mended, as to read it again and again costs as much
 SPARSE = 4  # up to so many changed registers are read one by one instead of by a scan
-
-_Counters = tuple[Topology, Mapping[NodeId, tuple[int, Sequence[int]]]]  # of each node: its start, changes by partition
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,15 +94,19 @@ class Surveyor:
         self._put_off: set[int] = set()  # partitions that the last look has left for the next one
         self._has_failed = False  # registers of some partition could not be read in this look
         # Counters under which all was read, of registers and of fragments.
-        self._meta_rest: _Counters | None = None
-        self._data_rest: _Counters | None = None
-        self._meta_seen: _Counters | None = None  # under which every partition was last looked at
+        self._meta_rest: Counters | None = None
+        self._data_rest: Counters | None = None
+        self._meta_seen: Counters | None = None  # under which every partition was last looked at
 
     def hurry(self) -> None:
         """The next look reads whatever has changed, partitions that change all the time too."""
         for look in self._meta.values():
             look.at = float("-inf")
         self._fragments.hurry()
+
+    def note_mended(self, partition: int) -> None:
+        """Its disputes, as far as they could be: the next look reads it."""
+        self._meta[partition].is_waiting = False
 
     async def look(self, topology: Topology) -> bool:
         """False: it is not to be shown. Either no member answers, so it says nothing of the data. Or it is the first,
@@ -167,7 +170,7 @@ class Surveyor:
 
     # --- registers ---
 
-    async def _read_registers(self, counters: _Counters) -> dict[int, None]:
+    async def _read_registers(self, counters: Counters) -> dict[int, None]:
         """Load what changed. Returns the data partitions that blobs not seen before are in."""
         topology, now = counters[0], self._clock.monotonic()
         await self._registers.hear(topology, self.stats)
@@ -245,21 +248,23 @@ class Surveyor:
                     return False
         return True
 
-    async def _due(self, counters: _Counters, now: float) -> dict[int, tuple[NodeId, ...]]:
+    async def _due(self, counters: Counters, now: float) -> dict[int, tuple[NodeId, ...]]:
         """Partitions that are to be read, with their owners that answer."""
-        topology, moved, self._meta_seen = counters[0], _moved(self._meta_seen, counters), None
+        topology, touched, self._meta_seen = counters[0], moved(self._meta_seen, counters), None
         due: dict[int, tuple[NodeId, ...]] = {}
         for partition in range(topology.map.partitions):
             if partition and not partition % 1024:
                 await give_way()
             look = self._meta.get(partition) or self._meta.setdefault(partition, _Meta())
-            if partition not in moved and look.rests:
+            if partition not in touched and look.rests:
                 look.known_at = now
                 continue
             view = topology.meta_view(partition)
             answering = tuple(node for node in view.sets[0] if node in self.stats)
             signature = (view.tag, *((n, *self._meta_counter(n, partition)) for n in answering))
-            look.is_early = not look.due(signature, now)
+            look.is_waiting &= answering == look.heard
+            is_back = not set(answering).issubset(look.heard)  # what he has missed is to be sent soon, busy or not
+            look.is_early = not look.due(signature, now) and not is_back
             if signature == look.signature:
                 look.known_at = now
             elif not look.is_early or self._registers.has_many(partition):
@@ -365,7 +370,7 @@ class Surveyor:
                 lagging = await self._read_whole(topology, partition, answering, heard, agreed, needed)
         if agreed is not None:
             self.disputes.pop(partition, None)
-            look.suspects = {}
+            look.suspects, look.is_waiting = {}, False
         self.inventory.set_replicas(partition, len(answering), lagging)
         return len(answering) == len(owners) and is_majority
 
@@ -437,6 +442,7 @@ class Surveyor:
                 lags[key] = len(lagging)
             elif unheard := sum(node not in heard for node in lagging):
                 lags[key], look.is_guessed = unheard, True
+        look.is_waiting = len(disputes) >= MANY_DISPUTES
         if suspects:
             look.seen = None  # look again next time, changed or not
         look.suspects = suspects
@@ -478,18 +484,3 @@ class Surveyor:
         nothing had changed there that is not read yet."""
         is_closed = node in self.stats and self.stats[node].closed
         return is_closed and self.listed and self._fragments.rests((node,))
-
-
-def _moved(before: _Counters | None, now: _Counters) -> Collection[int]:
-    """Partitions that may look otherwise than before."""
-    topology, nodes = now
-    everything = range(topology.map.partitions)
-    if before is None or before[0] is not topology or before[1].keys() != nodes.keys():
-        return everything
-    moved: set[int] = set()
-    for node, (boot, changes) in nodes.items():
-        boot_then, changes_then = before[1][node]
-        if (boot, len(changes)) != (boot_then, len(changes_then)):
-            return everything
-        moved.update(compress(everything, map(ne, changes, changes_then)))
-    return moved

@@ -108,10 +108,10 @@ class Term:
         self._dispatcher = Dispatcher(
             rebuilder, inventory, clock, office.random, settings, self._pace, account, self._silence
         )
-        self._antientropy = AntiEntropy(office.peers, office.registers.settle)
         self._tombstones = Tombstones(office.peers, clock, inventory, settings.tombstone_age_s)
         self._garbage = Garbage(office.peers, office.registers, inventory, clock, settings)
         trickle = Trickle(office.peers, clock, lambda: self._pace.gives_way and has_margin(self._map, office.peers))
+        self._antientropy = AntiEntropy(trickle, office.registers.settle)
         self._transition = Transition(trickle, office.coordinator, office.registers.settle)
         self._planning = Planning(office.coordinator, self._transition, clock)
         office.peers.told_map.clear()  # they may have heard of later maps since the last term
@@ -350,10 +350,11 @@ class Term:
 
     async def _tend(self) -> None:
         """A pause holds up what is repaired. What clients deleted goes: a full cluster has no other way to get room."""
-        for partition, disputes in list(self._surveyor.disputes.items()):
-            topology = self._directory.topology
+        for partition in list(self._surveyor.disputes):
+            topology, disputes = self._directory.topology, self._surveyor.disputes.get(partition)
             if disputes and topology is not None and not self._orders.paused and self._may_act():
                 await self._antientropy.heal(topology, partition, disputes)
+                self._surveyor.note_mended(partition)
         topology = self._directory.topology
         if topology is not None:
             await self._tombstones.collect(topology, self._may_act)

@@ -18,7 +18,7 @@ from objstore.engine.calls import Calls
 from objstore.model.cluster import ClusterMap
 from objstore.model.ids import NodeId
 from objstore.ports import Buffer, Clock
-from objstore.wire.messages import Ok, RegInstall, RegPull, Reply, Request
+from objstore.wire.messages import Ok, RegAccepts, RegInstall, RegPull, RegReads, Reply, Request
 
 ROWS: Final = {"ballots": 256, "values": 64, "install": 32}  # that take a node 1 or 2 ms
 CALL_S: Final = 0.004  # where calls take longer, pages are as many times longer
@@ -38,7 +38,8 @@ def has_margin(cluster_map: ClusterMap, calls: Calls) -> bool:
 
 
 class Trickle:
-    """Calls. Pulls and installs are cut while it `is_wanted`; all else passes."""
+    """Calls. While it `is_wanted` pulls and installs are cut, and take turns with the pages of anti-entropy, which are
+    small as they come; all else passes."""
 
     def __init__(self, calls: Calls, clock: Clock, is_wanted: Callable[[], bool]) -> None:
         self._calls = calls
@@ -49,10 +50,12 @@ class Trickle:
         self.is_up = calls.is_up
 
     async def call(self, node: NodeId, request: Request, payload: Buffer = b"", *, timeout_s: float = 4.0) -> _Answer:
-        if not isinstance(request, RegPull | RegInstall) or not self._is_wanted():
+        if not isinstance(request, RegPull | RegInstall | RegReads | RegAccepts) or not self._is_wanted():
             return await self._calls.call(node, request, payload, timeout_s=timeout_s)
         if isinstance(request, RegInstall):
             return await self._install(node, request, memoryview(payload), timeout_s)
+        if not isinstance(request, RegPull):
+            return await self._alone(node, "as it comes", request, payload, timeout_s)
         kind = "ballots" if request.ballots_only else "values"
         page = replace(request, limit=min(request.limit, self._rows(node, kind)))
         return await self._alone(node, kind, page, payload, timeout_s)

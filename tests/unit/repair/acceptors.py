@@ -90,7 +90,7 @@ class Acceptors:
                 if request.tag < self.fences.get((node, request.partition), 0):
                     return m.RegStale(self.fences[node, request.partition]), b""
                 return self.current(node, request, payload)
-            case m.RegPrepares() | m.RegAccepts():
+            case m.RegReads() | m.RegPrepares() | m.RegAccepts():
                 raise InvalidRequest("as a release without such messages: each comes again alone")
             case m.RegFence():
                 for p in request.partitions:
