@@ -23,10 +23,11 @@ from objstore.model import limits
 from objstore.model.errors import ObjstoreError, QuorumLost
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space, Value
-from objstore.register.quorum import QuorumTracker, majority_first, members, sparing
-from objstore.register.scan import FLAT, Rollup, after, merge
+from objstore.register.quorum import QuorumTracker, Sets, majority_first, members, sparing
+from objstore.register.scan import FLAT, Rollup, after, merge, missed
 from objstore.wire.messages import RegScan, RegScanned, RegStale
 
+DISPUTED_MAX = 4  # names of a page that are read each; for more the other replicas are asked for their pages first
 READS_AT_ONCE = 64  # disputed names read at the same time
 LOST_PAUSE_S = 0.1  # before another look for a majority
 PAGE_MIN = 16  # names asked of one partition at least
@@ -204,8 +205,13 @@ class _PartitionScan:
 
     async def compare(self, limit: int, deadline: float) -> None:
         """The next page, from whole pages of a majority."""
-        sets, pages = await self._pages(limits.SCAN_RECORDS_MAX if self._is_among_tombstones else limit, deadline)
-        merged = merge(sets, pages)
+        ask = await self._asked(limits.SCAN_RECORDS_MAX if self._is_among_tombstones else limit, deadline)
+        merged = merge(ask.sets, ask.pages)
+        if sum([listing is None for _, listing in merged.names]) > DISPUTED_MAX:  # as where one of them was away
+            await ask.widen(deadline)
+            merged = merge(ask.sets, ask.pages)
+            counts = missed(ask.pages, merged)
+            self._peers.probes.note_lacking([node for node, count in counts.items() if count > DISPUTED_MAX])
         self.add([name for name, _ in merged.names], await self._resolve(merged.names), merged.until)
 
     async def _resolve(self, names: Sequence[tuple[bytes, bytes | None]]) -> list[bytes]:
@@ -220,9 +226,7 @@ class _PartitionScan:
             values.update((name, value.listing) for name, value in zip(some, found, strict=True))
         return [values[name] if listing is None else listing for name, listing in names]
 
-    async def _pages(
-        self, limit: int, deadline: float
-    ) -> tuple[tuple[tuple[NodeId, ...], ...], dict[NodeId, RegScanned]]:
+    async def _asked(self, limit: int, deadline: float) -> _Asking:
         """One page from at least a majority of the replicas, under one layout view; QuorumLost when there is none
         by then, however slowly they fail to answer."""
         loop = asyncio.get_running_loop()
@@ -230,9 +234,8 @@ class _PartitionScan:
             topology = self._peers.topology
             view = topology.meta_view(self.partition)
             ask = _Asking(self._peers, view.sets, self._request(view.tag, limit))
-            pages = await ask.run(deadline)
-            if pages is not None:
-                return view.sets, pages
+            if await ask.run(deadline):
+                return ask
             left_s = deadline - loop.time()
             tried_s = 0.0 if ask.stale else limits.OPERATION_TIMEOUT_S - left_s
             if left_s <= LOST_PAUSE_S or self._peers.is_hopeless(view.sets, tried_s):
@@ -251,35 +254,44 @@ class _PartitionScan:
 class _Asking:
     """One scan request to a majority, and to the rest when somebody fails or is late."""
 
-    def __init__(self, peers: Peers, sets: tuple[tuple[NodeId, ...], ...], request: RegScan) -> None:
+    def __init__(self, peers: Peers, sets: Sets, request: RegScan) -> None:
+        self.sets = sets
         self._peers = peers
         self._request = request
         self._tracker = QuorumTracker(sets)
         up = sparing(sets, tuple(peers.is_up(node) for node in members(sets)), peers.probes.behind())
         self._first, self._rest = majority_first(sets, up)
-        self._pages: dict[NodeId, RegScanned] = {}
+        self.pages: dict[NodeId, RegScanned] = {}
         self.stale = False
         self._failed = False
 
-    async def run(self, deadline: float) -> dict[NodeId, RegScanned] | None:
-        """Pages of a majority, or None when there is none by then."""
+    async def run(self, deadline: float) -> bool:
+        """Whether a majority has told its `pages` by then."""
         loop = asyncio.get_running_loop()
         tasks = {asyncio.create_task(self._one(node)) for node in self._first}
         try:
             while tasks and not self._is_decided and (left_s := deadline - loop.time()) > 0:
-                before = len(self._pages)
+                before = len(self.pages)
                 patience_s = min(HEDGE_S, left_s)
                 done, tasks = await asyncio.wait(tasks, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     task.result()
-                if (len(self._pages) == before or self._failed) and self._rest:
+                if (len(self.pages) == before or self._failed) and self._rest:
                     rest, self._rest = self._rest, ()
                     tasks |= {asyncio.create_task(self._one(node)) for node in rest}
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        return self._pages if self._tracker.met else None
+        return self._tracker.met
+
+    async def widen(self, deadline: float) -> None:
+        """Add the pages of all others who answer soon."""
+        passed = {*self.pages, *self._peers.probes.slow()}
+        others = [node for node in members(self.sets) if node not in passed and self._peers.is_up(node)]
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(min(deadline, asyncio.get_running_loop().time() + HEDGE_S)):
+                await asyncio.gather(*map(self._one, others))
 
     @property
     def _is_decided(self) -> bool:
@@ -298,5 +310,5 @@ class _Asking:
             self._tracker.failure(node)
             return
         assert isinstance(reply, RegScanned), reply
-        self._pages[node] = reply
+        self.pages[node] = reply
         self._tracker.success(node)

@@ -24,7 +24,7 @@ from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import Space
 from objstore.placement.topology import MetaView
-from objstore.register.quorum import is_quorum, majority_of, members
+from objstore.register.quorum import is_quorum, majority_of, members, moving
 from objstore.register.scan import FLAT, Rollup, after, agreed, vouches
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, Reply
 
@@ -267,12 +267,16 @@ def first_asks(
     majority is asked, nodes that are up before others and the `slow` last of those; in one order for all partitions, so
     that few nodes are asked in all, which `salt` turns, so that it is not always the same ones."""
     nodes = sorted({node for view in views.values() for node in members(view.sets)})
-    nodes.sort(key=lambda node: (not is_up(node), node in slow, xxhash.xxh3_64_intdigest(node.encode(), salt)))
+    fitness = {node: (not is_up(node), node in slow) for node in nodes}
+    nodes.sort(key=lambda node: (fitness[node], xxhash.xxh3_64_intdigest(node.encode(), salt)))
     rank = {node: i for i, node in enumerate(nodes)}
     asks: Asks = {}
     tells = dict.fromkeys(nodes, 0)
     for partition, view in views.items():
-        first = majority_of(view.sets, sorted(members(view.sets), key=rank.__getitem__))
+        ranked = sorted(members(view.sets), key=rank.__getitem__)
+        if last := moving(view.sets):
+            ranked.sort(key=lambda node: (fitness[node], node in last))
+        first = majority_of(view.sets, ranked)
         teller = None if partition in known else min(first, key=lambda node: (tells[node], rank[node]))
         if teller:
             tells[teller] += 1

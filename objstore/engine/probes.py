@@ -1,5 +1,5 @@
 """Which nodes are *slow* whatever they are asked (short of cores or memory, or at the end of a long queue), and which
-are *behind*: these, and those whose disks are slow.
+are *behind*: these, those whose disks are slow, and those of which a list has just found that they lack much.
 
 Reads of registers, promises and lists ask no more than a majority, and so wait for the slowest of it; the rest is asked
 only after a tenth of a second or so. Their own times do not tell who that is, as each node has other work. So when one
@@ -19,6 +19,7 @@ from objstore.wire.messages import Ping, Pong, Reply
 
 LONG_S = 0.005
 AFTER_S = 0.25  # in the mean
+LACKING_S = 2.0  # then a list finds out anew, and is several times as slow for it
 PINGS_PER_S = 32  # at most
 _GOLDEN = 0.6180339887  # its multiples are spread most evenly between 0 and 1
 
@@ -32,6 +33,7 @@ class Probes:
         self._answering = stragglers.pings
         self._syncing = stragglers.syncs
         self._timer: asyncio.TimerHandle | None = None  # until the pings that it sends are answered
+        self._lacking_until: dict[NodeId, float] = {}
         self._phase = 0.0
         self._is_closed = False
 
@@ -40,9 +42,15 @@ class Probes:
 
     def behind(self) -> list[NodeId]:
         """Better not asked for a promise, nor of what was written just now."""
-        if not self._syncing.suspects:
+        if not self._syncing.suspects and not self._lacking_until:
             return self.slow()
-        return self.slow() + self._syncing.left_out(asyncio.get_running_loop().time())
+        now = asyncio.get_running_loop().time()
+        self._lacking_until = {node: until for node, until in self._lacking_until.items() if now < until}
+        # Stragglers first: where too many are named, none is spared.
+        return self.slow() + self._syncing.left_out(now) or list(self._lacking_until)
+
+    def note_lacking(self, nodes: Sequence[NodeId]) -> None:
+        self._lacking_until |= dict.fromkeys(nodes, asyncio.get_running_loop().time() + LACKING_S)
 
     def note(self, waited_s: float) -> None:
         """For a majority that had little to do. The pings follow after an uneven time: a node that runs in bursts, as

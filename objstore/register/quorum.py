@@ -19,6 +19,13 @@ def members(sets: Sets) -> tuple[NodeId, ...]:
     return tuple(dict.fromkeys(node for one in sets for node in one))
 
 
+@lru_cache(8192)
+def moving(sets: Sets) -> frozenset[NodeId]:
+    """Acceptors that come or go in a layout change. They are asked after the others: each counts in one set only, and
+    who comes may have nothing yet, so that what he is asked for has to be written again to be read."""
+    return frozenset(members(sets)).difference(set(sets[0]).intersection(*sets[1:]))
+
+
 def has_majority(acceptors: Collection[NodeId], nodes: Collection[NodeId]) -> bool:
     """Of one set of acceptors."""
     return sum(node in nodes for node in acceptors) > len(acceptors) // 2
@@ -86,18 +93,15 @@ class QuorumTracker:
 def majority_first(
     sets: Sets, preferred: tuple[bool, ...], asker: int = 0
 ) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
-    """(nodes to ask first: a majority of every set, preferred ones before others; the rest).
+    """(nodes to ask first: a majority of every set, preferred ones before others, of each the `moving` last; the rest).
 
     `preferred[i]` belongs to `members(sets)[i]`. `asker`: any number; who asks under the same one for many registers
     meets as few nodes as possible, and another asker meets others.
     """
-    everyone = members(sets)
-    order = sorted(range(len(everyone)), key=lambda i: (not preferred[i], i))
-    ranked = [everyone[i] for i in order]
-    chosen = ranked
+    rank = {node: (not is_so, node in moving(sets)) for node, is_so in zip(members(sets), preferred, strict=True)}
+    chosen = ranked = sorted(rank, key=rank.__getitem__)
     if asker:
-        place = {node: xxh3_64_intdigest(node.encode(), asker) for node in everyone}
-        chosen = [everyone[i] for i in sorted(order, key=lambda i: (not preferred[i], place[everyone[i]]))]
+        chosen = sorted(ranked, key=lambda node: (rank[node], xxh3_64_intdigest(node.encode(), asker)))
     first = majority_of(sets, chosen)
     return tuple(node for node in ranked if node in first), tuple(node for node in ranked if node not in first)
 

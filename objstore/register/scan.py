@@ -97,6 +97,14 @@ def merge(sets: Sets, pages: Mapping[NodeId, RegScanned]) -> Merged:
     return Merged(sorted(listings.items()), until)
 
 
+def missed(pages: Mapping[NodeId, RegScanned], merged: Merged) -> dict[NodeId, int]:
+    """Of how many names that these pages have settled each has not the ballot."""
+    ballots = {node: _ballots_below(page, merged.until) for node, page in pages.items()}
+    settled = [name for name, listing in merged.names if listing is not None]
+    tops = {name: max([theirs.get(name, b"") for theirs in ballots.values()]) for name in settled}
+    return {node: len(tops.items() - theirs.items()) for node, theirs in ballots.items()}
+
+
 def _ballots_below(page: RegScanned, until: bytes) -> dict[bytes, bytes]:
     """By name, in their order."""
     names = page.names[: bisect_left(page.names, until)] if until else page.names

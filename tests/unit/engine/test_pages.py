@@ -49,6 +49,13 @@ def test_those_that_are_down_are_asked_where_there_is_no_majority_without_them()
     assert {A, B} < set(asks) and len(asks) == 3 and Want.PAGE in (asks[A][1], asks[B][1])
 
 
+@pytest.mark.parametrize("salt", range(10))
+def test_in_a_layout_change_those_who_stay_are_asked_as_long_as_they_are_a_majority(salt: int) -> None:
+    joint = {1: MetaView(3, ((A, B, C, D, E), (F, B, C, D, E)))}
+    assert set(first_asks(joint, lambda node: node != B, salt)) == {C, D, E}
+    assert set(first_asks(joint, lambda node: node not in (B, C), salt)) == {A, D, E, F}
+
+
 def test_asking_turns_so_that_not_always_the_same_nodes_have_the_work() -> None:
     tellers = {
         node

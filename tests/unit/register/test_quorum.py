@@ -31,3 +31,13 @@ def test_a_reader_meets_the_same_few_acceptors_and_another_one_others() -> None:
 def test_who_does_not_answer_is_asked_last() -> None:
     for asker in range(4):
         assert NODES[2] not in met(asker, down=NODES[2])
+
+
+def test_in_a_layout_change_those_who_stay_are_asked_before_who_comes_or_goes() -> None:
+    goes, *stay, comes = NODES[:6]
+    sets = (goes, *stay), (comes, *stay)
+    for asker in range(20):
+        first, _ = majority_first(sets, (True,) * 6, asker)
+        assert len(first) == 3 and set(first) < set(stay)
+        first, _ = majority_first(sets, (True, False, False, True, True, True), asker)
+        assert first == (*stay[2:], goes, comes), "but not before who answers"
