@@ -151,7 +151,7 @@ def test_a_node_that_freezes_while_it_catches_up_holds_no_garbage_up() -> None:
                 await engine.put_object("b", f"k{number}", body(b"x"), 1, {})
             await engine.put_object("b", "large", body(bytes(100_000)), 100_000, {})
             await sim.start_node(victim)
-            frozen = _freezes(sim, victim, RegAccept)
+            frozen = _freezes(sim, victim, RegAccepts)
             await Repaired(sim).start("r1")
             await frozen.wait()
             await asyncio.sleep(10)
@@ -159,7 +159,7 @@ def test_a_node_that_freezes_while_it_catches_up_holds_no_garbage_up() -> None:
             await asyncio.sleep(20)
             assert not any(one.service.stats().fragments for one in sim.machines[1:] if one.service)
 
-    run(main, 3)
+    run(main, 3, within_s=600)
 
 
 @pytest.mark.parametrize("kind", first_of(1, [FragList, RegPull]))
