@@ -11,7 +11,7 @@ from objstore.model.ids import NodeId
 from objstore.model.records import Value
 from objstore.register.change import Decision, apply
 from objstore.register.proposer import Done, Promised, ReadRound, Retry, Send, ShortWrite, Target, WriteRound
-from objstore.register.quorum import members
+from objstore.register.quorum import Sets, majority_of, members
 from objstore.register.written import Written
 from objstore.wire.messages import Reply
 from tests.sim import register_history as history
@@ -118,6 +118,7 @@ class Proposer:
             up = [node != self.avoids and dice() < 0.7 for node in members(sets)]
             self.with_data = dice() < 0.5
             self.machine = ReadRound(target, with_data=self.with_data, preferred=up)
+            self.machine._first, self.machine._rest = _any_majority(sets, up)
         else:
             ballot = self.ballot = self.clock.next(world.wall_ms(self.number))
             first = self.first_accept is None or world.bug == "a shortcut after an accept"
@@ -126,6 +127,7 @@ class Proposer:
             decide = partial(_decide, op, self.op_id, ballot, self.first_accept, born if repeated else None)
             up = [dice() < 0.7 for _ in members(sets)]
             self.machine = WriteRound(target, ballot, decide, first=first, preferred=up)
+            self.machine._first_asked, self.machine._rest = _any_majority(sets, up)
             promised = self.written.take(target) if world.follows else None
             if promised is None and reserved is not None and reserved[0] == self.view:
                 promised = reserved[1]
@@ -216,3 +218,11 @@ def _decide(op: Op, op_id: bytes, ballot: Ballot, first_accept: int | None, born
     if op.kind == READ:
         return Decision(value, keep_data=True)
     return apply(value, history.change_of(op), op_id, ballot, first_accept, born)
+
+
+def _any_majority(sets: Sets, up: list[bool]) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
+    """As `majority_first`, but who comes or goes is asked like the others: most bugs of joint rounds need him."""
+    is_up = dict(zip(members(sets), up, strict=True))
+    ranked = sorted(is_up, key=lambda node: not is_up[node])
+    first = majority_of(sets, ranked)
+    return tuple([node for node in ranked if node in first]), tuple([node for node in ranked if node not in first])

@@ -31,6 +31,7 @@ def test_no_schedule_breaks_a_promise() -> None:
 
 
 @pytest.mark.parametrize("bug", PLANTED)
+@pytest.mark.timeout(300)  # fixed searches, the longest of 100 s on a slow machine
 def test_a_planted_bug_is_found(bug: str) -> None:
     assert explore(range(40_000), bug) is not None
 

@@ -38,6 +38,7 @@ def test_a_canary_names_a_search_that_exists(canary: Canary) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(300)  # a fixed search, of 100 s on a slow machine
 def test_each_search_finds_a_canary() -> None:
     found = list(hunt.hunt_all([*QUICK.values()], calm=False))
     assert not [hunt.row(finding) for finding in found if not finding.said]
