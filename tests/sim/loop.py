@@ -4,7 +4,8 @@ Nothing waits: when no callback is ready the clock jumps to the next timer. The 
 Callbacks belong to processes (`in_process`). One that is paused runs nothing at all until it goes on; of one that was
 killed, what still unwinds can neither start tasks nor reach disks or network.
 It keeps callbacks and timers itself, as asyncio's way of that was a quarter of the time of a simulation. Of the private
-parts of BaseEventLoop it relies on `_run_once` and `_stopping`; tests/unit/sim/test_loop.py holds what is relied on.
+parts of BaseEventLoop it relies on `_run_once` and `_stopping`, and on `_exception` of tasks;
+tests/unit/sim/test_loop.py holds what is relied on.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import heapq
 import random
 import struct
 from collections.abc import Callable, Coroutine
+from functools import partial
 from itertools import count
 from math import inf
 from typing import Any, TypeVar
@@ -178,7 +180,7 @@ class SimLoop(asyncio.BaseEventLoop):
         task = _Task(next(self._numbers), coro, loop=self, **kwargs)
         mine = self.tasks_of.setdefault(PROCESS.get(), {})
         mine[task] = None
-        task.add_done_callback(mine.pop)
+        task.add_done_callback(partial(_ended, mine))
         if self.is_dead():
             task.cancel()
         return task
@@ -213,6 +215,14 @@ class SimLoop(asyncio.BaseEventLoop):
         self.lives[process] = self.lives.get(process, 0) + 1
         for task in list(self.tasks_of.get(process, ())):
             task.cancel()
+
+
+def _ended(tasks: dict[asyncio.Task[Any], None], task: asyncio.Task[Any]) -> None:
+    """What is no `Exception`, as the timeout of pytest, ends the run, also where nobody awaits that task."""
+    del tasks[task]
+    error = task._exception  # type: ignore[attr-defined]  # `exception()` would count as retrieved
+    if error is not None and not isinstance(error, Exception | asyncio.CancelledError):
+        raise error
 
 
 def _finish(future: asyncio.Future[T], result: T) -> None:

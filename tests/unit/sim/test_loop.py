@@ -46,6 +46,19 @@ def test_deadlock_is_told() -> None:
         run(wait_for_nothing, 1)
 
 
+def test_a_timeout_of_pytest_ends_the_run_though_it_strikes_a_task_that_nobody_awaits() -> None:
+    async def struck() -> None:
+        pytest.fail("Timeout")
+
+    async def main() -> None:
+        task = asyncio.create_task(struck())
+        await asyncio.sleep(1.0)
+        task.exception()
+
+    with pytest.raises(pytest.fail.Exception, match="Timeout"):
+        run(main, 1)
+
+
 async def _tick(ticks: list[float]) -> None:
     loop = asyncio.get_running_loop()
     try:
