@@ -1,11 +1,11 @@
 """What is asked of acceptors in one turn of the loop, with one message to each of them for all reads, one for all
 prepares and one for all accepts: a message costs both sides more than what it asks for.
 
-Of reads this is the usual course of a `ReadRound` and no other: a majority is asked after the read began, and all of it
+`ReadBatches` are the usual course of a `ReadRound`, no other: a majority is asked after the read began, and all of it
 reports one ballot. Whatever else happens (ballots differ, somebody refuses, fails, is late, or is of a release without
 such messages) the read has no result here, and takes a round of its own.
 
-Prepares and accepts only travel together. Their rounds hear of each what they would have heard of it alone: what was
+In `RoundBatches` the messages of rounds only travel together. A round hears what it would have heard alone: what was
 not simply granted is sent again by itself, as the network might have done. But no prepare follows the
 accept of its round: that would refuse it, and the round would take it for a rival.
 """
@@ -14,8 +14,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import accumulate, pairwise, repeat
 from typing import Final
 
 import msgspec
@@ -155,9 +156,10 @@ Asking = Callable[[], bool]  # whether a round still has a use for promises
 _Calls = list[tuple[Request, bytes, ToldBy, Asking]]
 
 
-class WriteBatches:
+class RoundBatches:
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
+        self._reads: defaultdict[NodeId, _Calls] = defaultdict(list)
         self._prepares: defaultdict[NodeId, _Calls] = defaultdict(list)
         self._accepts: defaultdict[NodeId, _Calls] = defaultdict(list)
         self._count = self._bytes = 0
@@ -168,19 +170,19 @@ class WriteBatches:
             self._peers.send(send.node, send.request, send.payload, told)
 
     def send(self, sends: Sequence[Send], told: ToldBy, is_asking: Asking) -> None:
-        """As `Peers.send` of each. They are one step of one round: one prepare or accept for several, or neither."""
-        request, data, size = sends[0].request, sends[0].payload, 0
-        if isinstance(request, RegAccept):
-            size = len(request.listing) + len(request.state) + len(data)
-        elif not isinstance(request, RegPrepare):
-            self.send_alone(sends, told, is_asking)
-            return
+        """As `Peers.send` of each. They are one step of one round: reads, or one prepare or accept for several."""
+        request, data = sends[0].request, sends[0].payload
+        size = len(request.listing) + len(request.state) + len(data) if isinstance(request, RegAccept) else 0
         if self._count == REGISTERS_AT_ONCE_MAX or self._bytes + size > ACCEPTS_BYTES_MAX:
             self._leave()
         if not self._count:
             asyncio.get_running_loop().call_soon(self._leave)
         self._count += 1
         self._bytes += size
+        if isinstance(request, RegRead):
+            for send in sends:
+                self._reads[send.node].append((send.request, b"", told, is_asking))
+            return
         one = request, data, told, is_asking
         batch = self._accepts if isinstance(request, RegAccept) else self._prepares
         for send in sends:
@@ -188,8 +190,11 @@ class WriteBatches:
 
     def _leave(self) -> None:
         """Prepares first: a round that has asked one more for a promise may have its majority in the same turn."""
-        batches = [*self._prepares.items(), *self._accepts.items()]
-        self._prepares, self._accepts, self._count, self._bytes = defaultdict(list), defaultdict(list), 0, 0
+        batches = [*self._reads.items(), *self._prepares.items(), *self._accepts.items()]
+        self._reads.clear()
+        self._prepares.clear()
+        self._accepts.clear()
+        self._count = self._bytes = 0
         for node, many in batches:
             if len(many) == 1:
                 self._peers.send(node, *many[0][:3])
@@ -197,18 +202,26 @@ class WriteBatches:
                 self._peers.send(node, *_joined(many), partial(self._told, many))
 
     def _told(self, many: _Calls, node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
+        datas = _cut(payload, reply.data_lengths) if payload and isinstance(reply, RegStates) else repeat(b"")
         for (request, data, told, is_asking), its in zip(many, _parted(reply, len(many)), strict=True):
+            its_data = next(datas)
             if its is not None:
-                told(node, its, b"")
-            elif isinstance(request, RegAccept) or is_asking():
+                told(node, its, its_data)
+            elif not isinstance(request, RegPrepare) or is_asking():
                 self._peers.send(node, request, data, told)
 
 
 def _joined(many: _Calls) -> tuple[Request, bytes]:
     requests, datas, _, _ = zip(*many, strict=True)
+    if isinstance(requests[0], RegRead):
+        return RegReads(list(requests)), b""
     if isinstance(requests[0], RegPrepare):
         return RegPrepares(list(requests)), b""
     return RegAccepts(list(requests), list(map(len, datas))), b"".join(datas)
+
+
+def _cut(payload: bytes | memoryview, lengths: Sequence[int]) -> Iterator[bytes | memoryview]:
+    return (payload[start:end] for start, end in pairwise(accumulate(lengths, initial=0)))
 
 
 def _parted(reply: Reply | ObjstoreError, count: int) -> Sequence[Reply | ObjstoreError | None]:

@@ -15,7 +15,7 @@ from math import inf
 from typing import TypeAlias
 
 from objstore.engine.alarms import Alarms
-from objstore.engine.batching import ReadBatches, WriteBatches
+from objstore.engine.batching import ReadBatches, RoundBatches
 from objstore.engine.convoys import Convoys
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import LOST_PAUSE_S, BucketScan
@@ -90,7 +90,7 @@ class Registers:
         self._vouching = Vouching(peers, patience_s, boards, room_bytes) if copying else None
         self._batches = ReadBatches(peers, patience_s)
         self._shared = SharedReads(self._batches, self.still, self._vouching, self._quickest)
-        self._writes = WriteBatches(peers)
+        self._rounds = RoundBatches(peers)
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
         self._convoys = Convoys(FEW_WRITES, WAITING_TIMES, starved_s)
@@ -471,7 +471,7 @@ class Registers:
     async def _run(self, machine: Machine, deadline: float, *, is_retry: bool = False) -> Done | Retry:
         """Drive one round to its outcome. Of answers that come later only the marks of accepts count."""
         began, kind = self._clock.monotonic(), type(machine)
-        send = self._writes.send_alone if is_retry else self._writes.send
+        send = self._rounds.send_alone if is_retry else self._rounds.send
         running = Running(machine, send, self._keep_also, self._alarms, self._note_end)
         running.begin(self._patience_s(kind), deadline - began)
         try:

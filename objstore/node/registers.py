@@ -207,12 +207,19 @@ class RegisterStore:
         return Later(self._commits.submit(), answer) if place in self._queued else answer
 
     def accept_many(self, request: RegAccepts, payload: Buffer) -> _Answer | Later:
-        """Each register once, so that all are as they were accepted at the mark of the last."""
+        """Each register once, so that all are as they were accepted at the mark of the last. Durable repeats count."""
         steps: dict[bytes, Step] = {}
+        repeated: set[bytes] = set()
         taken: list[bool] = []
         for one, data in accepts_in(request, payload):
             step = self._accepting(one, data)
-            taken.append(isinstance(step, Step) and steps.setdefault(step.place, step) is step)
+            if step is None:
+                repeated.add(place := rows.place_of(one.partition, one.key))
+                taken.append(place not in self._queued and place not in steps)
+            elif isinstance(step, Step) and step.place not in repeated:
+                taken.append(steps.setdefault(step.place, step) is step)
+            else:
+                taken.append(False)
         if not steps:
             return RegTaken(taken), b""
         done = self._put(list(steps.values()))

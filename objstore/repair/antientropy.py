@@ -87,8 +87,7 @@ class AntiEntropy:
         return failed
 
     async def _send_page(self, partition: int, tag: int, page: _Page) -> Sequence[Dispute]:
-        """Returns those that have to be sent alone. What has arrived since the look is not sent: among several a repeat
-        cannot be told from a refusal."""
+        """Returns those that have to be sent alone. What has arrived since the look is not sent."""
         if not (self._calls.is_up(page.source) and self._calls.is_up(page.lagging)):
             return page.disputes
         try:

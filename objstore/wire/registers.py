@@ -99,8 +99,8 @@ class RegAccepted(Message, frozen=True):
 
 
 class RegTaken(Message, frozen=True):
-    """Answer to RegAccepts, in their order: whether it was accepted now; else it has to be asked alone. `mark`: one as
-    of which all that were are so."""
+    """Answer to RegAccepts, in their order: whether it is accepted; else it has to be asked alone. `mark`: one as of
+    which all these are so."""
 
     taken: list[bool]
     mark: Count = 0

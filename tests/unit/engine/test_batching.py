@@ -11,7 +11,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
-from objstore.engine.batching import ACCEPTS_BYTES_MAX, Agreed, ReadBatches, WriteBatches
+from objstore.engine.batching import ACCEPTS_BYTES_MAX, Agreed, ReadBatches, RoundBatches
 from objstore.engine.moving import object_key
 from objstore.engine.peers import Peers
 from objstore.engine.running import Running
@@ -180,7 +180,7 @@ class Takers:
         self.failure = failure
         self.messages: list[tuple[NodeId, list[bytes]]] = []
         self.heard: dict[tuple[NodeId, bytes], Reply | ObjstoreError] = {}
-        self.batches = WriteBatches(cast(Peers, self))
+        self.batches = RoundBatches(cast(Peers, self))
 
     def send(self, node: NodeId, request: Request, payload: bytes, told: Callable[..., None]) -> None:
         reply: Reply | ObjstoreError
@@ -224,7 +224,7 @@ def test_prepares_leave_together_and_before_accepts(is_known: bool) -> None:
     async def main() -> None:
         peers, rounds = Mock(), [Mock(), Mock(), Mock()]
         accept, prepares = RegAccept(3, 4, b"a", NEW, b"", b""), [RegPrepare(3, 4, key, NEW) for key in (b"b", b"c")]
-        batches = WriteBatches(peers)
+        batches = RoundBatches(peers)
         for send, told in zip([Send(A, accept), *[Send(A, one) for one in prepares]], rounds, strict=True):
             batches.send([send], told, lambda: True)
         await asyncio.sleep(1)
@@ -238,10 +238,27 @@ def test_prepares_leave_together_and_before_accepts(is_known: bool) -> None:
     run(main, 1)
 
 
+def test_reads_of_rounds_leave_together_and_each_hears_of_its_own_data() -> None:
+    async def main() -> None:
+        peers, rounds, state = Mock(), [Mock(), Mock(), Mock()], RegState(OLD, b"l", b"s")
+        batches, reads = RoundBatches(peers), [RegRead(3, 4, key, True) for key in (b"a", b"b", b"c")]
+        bare = [RegRead(3, 4, one.key, False) for one in reads]
+        for with_data, without, told in zip(reads, bare, rounds, strict=True):
+            batches.send([Send(A, with_data), Send(B, without)], told, lambda: False)
+        await asyncio.sleep(1)
+        sent = peers.send.call_args_list
+        assert [one.args[:2] for one in sent] == [(A, RegReads(reads)), (B, RegReads(bare))]
+        sent[0].args[3](A, RegStates([state, None, state], [2, 0, 3]), b"aaccc")
+        assert [told.call_args for told in rounds] == [call(A, state, b"aa"), None, call(A, state, b"ccc")]
+        assert sent[2:] == [call(A, reads[1], b"", rounds[1])]
+
+    run(main, 1)
+
+
 def test_a_prepare_is_not_sent_again_once_its_round_has_gone_on_or_ended() -> None:
     async def main() -> None:
         peers, rounds, third = Mock(), dict[bytes, Running](), NodeId("C")
-        batches, absent = WriteBatches(peers), RegState(NONE, b"", b"")
+        batches, absent = RoundBatches(peers), RegState(NONE, b"", b"")
         for key in (b"accepting", b"given up", b"asking"):
             target = Target(key, 3, 4, ((A, B, third),))
             machine = WriteRound(target, Ballot(2, 1), lambda _: Decision(Value(b"l", b"s", b"")), first=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 from random import Random
 
@@ -62,17 +63,27 @@ def test_they_leave_what_they_would_alone_also_after_a_power_cut() -> None:
     assert found == [found[0]] * 3
 
 
-def test_only_what_is_accepted_now_is_taken() -> None:
+def test_what_is_refused_or_comes_twice_is_not_taken() -> None:
     async def check(rig: Rig, node: NodeService) -> None:
         await ask(node, RegPrepare(P, 0, key(b"promised"), ballot(9)))
         await ask(node, RegFence([P + 1], 2))
-        await accept(node, b"repeat", 1)
-        others = accepting(b"promised", 1), accepting(b"stale", 1, partition=P + 1), accepting(b"repeat", 1)
-        assert await together(node, *others) == RegTaken([False] * 3)
+        others = accepting(b"promised", 1), accepting(b"stale", 1, partition=P + 1)
+        assert await together(node, *others) == RegTaken([False] * 2)
         reply = await together(node, accepting(b"twice", 1), *others, accepting(b"twice", 2), accepting(b"new", 1))
-        assert reply.taken == [True, False, False, False, False, True]
+        assert reply.taken == [True, False, False, False, True]
         assert await ask(node, RegRead(P, 0, key(b"promised"))) == EMPTY
         assert await fetch(node, RegRead(P, 0, key(b"twice"))) == key(b"twice") + b"state1"
+
+    with_node(check)
+
+
+def test_a_repeat_is_taken_only_if_it_is_durable_and_still_so_at_the_mark() -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        first, second = accepting(b"a", 1), accepting(b"a", 2)
+        one, beside = await asyncio.gather(together(node, first), together(node, first))
+        assert sorted([one.taken, beside.taken]) == [[False], [True]]
+        assert (await together(node, first, second, accepting(b"b", 1))).taken == [True, False, True]
+        assert (await together(node, second, first)).taken == [True, False]
 
     with_node(check)
 
