@@ -115,6 +115,11 @@ class Directory:
             log.info("layout %d is known from another process", found.newest.epoch)
             self._take_map(raw, found)
 
+    def hasten(self, partition: int) -> None:
+        """Until the next map, if that partition waits for its turn in this one: see `Topology.hastened`."""
+        if self.topology is not None and self.topology.map.is_waiting(partition):
+            self.topology = self.topology.hastened(partition)
+
     async def wait_ready(self, timeout_s: float) -> None:
         """Until there is a map. On time-out: Unavailable, with what is missing."""
         try:

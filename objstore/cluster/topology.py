@@ -88,7 +88,7 @@ async def read_leases(coordinator: Coordinator) -> dict[NodeId, NodeLease]:
 def judge(seen: Outlook, changes: tuple[Change, ...]) -> Judged:
     """InvalidRequest when the changes do not fit the cluster."""
     to = target(seen.map, changes, seen.leases)
-    settled = msgspec.structs.replace(seen.map, current=seen.map.newest, next=None, synced=b"")
+    settled = msgspec.structs.replace(seen.map, current=seen.map.newest, next=None, synced=b"", waiting=b"")
     shown = preview(settled, to, seen.used)
     found = refusals(seen.map, changes, to, Evidence(seen.leases, seen.survey))
     return Judged(to, shown, [*found, *overfull(shown)])

@@ -243,7 +243,7 @@ class _PartitionScan:
             if ask.stale:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(deadline):
-                        await self._peers.refresh(topology)
+                        await self._peers.refresh(topology, self.partition)
             await asyncio.sleep(LOST_PAUSE_S)
 
     def _request(self, tag: int, limit: int) -> RegScan:

@@ -100,14 +100,19 @@ class Peers:
             raise QuorumLost(f"this process has no cluster map: {self.directory.missing()}")
         return topology
 
-    async def refresh(self, known: Topology | None = None) -> None:
+    async def refresh(self, known: Topology | None = None, partition: int | None = None) -> None:
         """After a stale answer: read the map again, in the coordinator and at a few nodes; who asks meanwhile waits for
         the same. Returns with a later map at once, without one when all have answered or REFRESH_S are over; and at
         once if the map is not the `known` one any more, by which the stale question was asked.
 
-        The nodes are asked because the data path needs no coordinator; next time it will be other nodes."""
+        The nodes are asked because the data path needs no coordinator; next time it will be other nodes.
+
+        `partition`: whose owners have refused. If it still waits for its turn, that has come all the same: by a map
+        that nobody shows, or by a release that knows no turns."""
         if known is None or self.directory.topology is known:
             await asyncio.shield(self._begin_refresh())
+        if known is not None and partition is not None and self.topology.map is known.map:
+            self.directory.hasten(partition)
 
     def _begin_refresh(self) -> asyncio.Task[None]:
         if self._refreshing is None or self._refreshing.done():

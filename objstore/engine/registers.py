@@ -438,7 +438,7 @@ class Registers:
         if why is Retry.STALE:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(0.0, deadline - self._clock.monotonic())):
-                    await self._peers.refresh(topology)
+                    await self._peers.refresh(topology, topology.partition_of_register(key))
             pause = min(BACKOFF_S * 2**attempt, LOST_PAUSE_S)  # there may be no later map to be had for a while
         elif why is Retry.CONTENDED:
             pause = min(BACKOFF_S * 2**attempt, BACKOFF_MAX_S) * self._random.uniform(0.0, 2.0)

@@ -109,6 +109,7 @@ class ClusterMap(msgspec.Struct, frozen=True):
     recovering: int = 0  # the epoch that a recovery of lost metadata has taken; until it holds nobody else acts on this
     plan: str = ""  # id of the last plan of an operator that was carried out (model/plan.py)
     leaving: tuple[NodeId, ...] = ()  # members that are none any more once `next` holds
+    waiting: bytes = b""  # as `synced`: still with the old owners alone, until its turn; safe to ignore
     format: int = 1  # of the map, and of all that the processes of the cluster tell each other and keep
 
     @property
@@ -116,7 +117,10 @@ class ClusterMap(msgspec.Struct, frozen=True):
         return 1 << self.partition_bits
 
     def is_synced(self, partition: int) -> bool:
-        return bool(self.synced) and bool(self.synced[partition >> 3] >> (partition & 7) & 1)
+        return _has_bit(self.synced, partition)
+
+    def is_waiting(self, partition: int) -> bool:
+        return _has_bit(self.waiting, partition)
 
     @property
     def synced_count(self) -> int:
@@ -129,11 +133,15 @@ class ClusterMap(msgspec.Struct, frozen=True):
     @property
     def progress(self) -> tuple[int, int, int]:
         """Rises with every change of who owns what: of two maps of a cluster the one with the higher is the later."""
-        return self.newest.epoch, self.current.epoch, self.synced_count
+        return self.newest.epoch, self.current.epoch, self.synced_count - int.from_bytes(self.waiting).bit_count()
 
     def names_of(self, nodes: Collection[NodeId]) -> str:
         """Of those that are members, for people."""
         return " ".join(sorted(node.name for node in self.nodes if node.id in nodes))
+
+
+def _has_bit(bits: bytes, partition: int) -> bool:
+    return bool(bits) and bool(bits[partition >> 3] >> (partition & 7) & 1)
 
 
 class NodeLease(msgspec.Struct, frozen=True):

@@ -57,7 +57,7 @@ def planned_map(cluster_map: ClusterMap, to: Target) -> ClusterMap:
     out = tuple(node for node in cluster_map.current.out if node in known)
     leaving = tuple(node for node in cluster_map.nodes if node.id not in known)
     view = View(cluster_map.current.epoch + 1, to.layout, out)
-    return msgspec.structs.replace(cluster_map, nodes=(*to.nodes, *leaving), next=view, synced=b"")
+    return msgspec.structs.replace(cluster_map, nodes=(*to.nodes, *leaving), next=view, synced=b"", waiting=b"")
 
 
 def preview(cluster_map: ClusterMap, to: Target, used: Mapping[NodeId, int]) -> Preview:

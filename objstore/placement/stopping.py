@@ -46,5 +46,5 @@ def reasons_not_to_stop(
 
 
 def _has_majorities(topology: Topology, partition: int, nodes: Collection[NodeId]) -> bool:
-    sets = topology.meta_view(partition).sets
+    sets = topology.coming_view(partition).sets
     return all(2 * sum(node in nodes for node in owners) > len(owners) for owners in sets)

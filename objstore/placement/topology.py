@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
+from copy import copy
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -115,7 +116,7 @@ class Topology:
         return self._meta[view.epoch].owners(partition)
 
     def meta_view(self, partition: int) -> MetaView:
-        """Tags only rise: 2e under epoch e alone, 2e-1 while partition by partition moves to e."""
+        """Tags only rise: 2e under epoch e alone, 2e-1 while a partition moves to e."""
         known = self._meta_views.get(partition)
         if known is None:
             known = self._meta_views[partition] = self._meta_view(partition)
@@ -126,6 +127,18 @@ class Topology:
         return 2 * self.epoch if self.map.next is None else self.meta_view(self.partition_of_register(key)).tag
 
     def _meta_view(self, partition: int) -> MetaView:
+        if self.map.is_waiting(partition):
+            return MetaView(2 * self.map.current.epoch, (self.meta_owners(partition, self.map.current),))
+        return self.coming_view(partition)
+
+    def hastened(self, partition: int) -> Topology:
+        """The same, but that this partition waits no more. That is always safe: its newcomers are prepared."""
+        other = copy(self)
+        other._meta_views = self._meta_views | {partition: self.coming_view(partition)}
+        return other
+
+    def coming_view(self, partition: int) -> MetaView:
+        """As `meta_view`; of a partition that waits for its turn, the one that it has then."""
         current, new = self.map.current, self.map.next
         old_set = self.meta_owners(partition, current)
         if new is None:

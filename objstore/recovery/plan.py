@@ -34,15 +34,15 @@ def outlook(cluster_map: ClusterMap, roster: Roster) -> Outlook:
     sound = {replica for replica in roster.sources if not roster.damaged.get(replica)}
     headless = unsure = 0
     for partition in range(cluster_map.partitions):
-        sets = topology.meta_view(partition).sets
+        sets = topology.coming_view(partition).sets
         headless += not all(has_majority(owners, live) for owners in sets)
         unsure += not all(has_majority(owners, sound) for owners in sets)
     return Outlook(cluster_map.partitions, headless, unsure)
 
 
 def owners_before(topology: Topology, partition: int) -> tuple[NodeId, ...]:
-    """Every replica whose word counted under the map that was lost."""
-    return tuple(dict.fromkeys(node for owners in topology.meta_view(partition).sets for node in owners))
+    """Every replica whose word counted under the map that was lost, or under a later one of the same change."""
+    return tuple(dict.fromkeys(node for owners in topology.coming_view(partition).sets for node in owners))
 
 
 def next_epoch(cluster_map: ClusterMap | None, highest_tag: int) -> int:
@@ -77,6 +77,7 @@ def recovered_map(
         ),
         next=None,
         synced=b"",
+        waiting=b"",
         recovering=0,
         leaving=(),
     )

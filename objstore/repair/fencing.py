@@ -1,5 +1,5 @@
 """Fencing the old owners of metadata in a transition, and finding the partitions in which they have nothing to hand on,
-or very much; and having them shed it afterwards.
+and those whose turn it is; and having them shed it afterwards.
 
 A bucket lies in 16 partitions, so with few buckets most are blank. To sync one would take a message to each owner, and
 change nothing.
@@ -8,7 +8,9 @@ change nothing.
 from __future__ import annotations
 
 import logging
+from bisect import bisect_right
 from collections.abc import Collection, Mapping, Sequence
+from itertools import accumulate
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
@@ -21,6 +23,7 @@ from objstore.wire.messages import Ok, RegBlank, RegBlanks, RegDigested, RegDige
 log = logging.getLogger(__name__)
 
 WIDTH = 16  # nodes at a time
+WAVE_MIN = 2  # partitions that move at a time; more while together they are no larger than so many LARGE ones
 TIMEOUT_S = 10.0  # up to 2^16 partitions in one commit
 
 Fenced = Mapping[NodeId, Collection[int]]
@@ -49,12 +52,13 @@ async def fence(calls: Calls, owners: Mapping[int, Sequence[NodeId]], tag: int) 
     return done
 
 
-async def large_ones(calls: Calls, owners: Mapping[int, Sequence[NodeId]]) -> set[int]:
-    """By what one of these owners counts. Where he does not answer they all may be."""
+async def sizes_of(calls: Calls, owners: Mapping[int, Sequence[NodeId]]) -> dict[int, int]:
+    """In registers, by what the first of these owners counts who is up. Where he does not answer they are large."""
     wanted: dict[NodeId, list[int]] = {}
     for partition, nodes in owners.items():
-        wanted.setdefault(nodes[0], []).append(partition)
-    found = set(owners)
+        if node := next(filter(calls.is_up, nodes), None):
+            wanted.setdefault(node, []).append(partition)
+    found = dict.fromkeys(owners, comparing.LARGE + 1)
 
     async def one(node: NodeId) -> None:
         try:
@@ -62,11 +66,18 @@ async def large_ones(calls: Calls, owners: Mapping[int, Sequence[NodeId]]) -> se
         except ObjstoreError as error:
             log.info("transition: node %s does not count its registers: %s", node, error)
         else:
-            counts = zip(wanted[node], told.counts, strict=True)
-            found.difference_update([partition for partition, count in counts if count <= comparing.LARGE])
+            found.update(zip(wanted[node], told.counts, strict=True))
 
     await in_parallel(WIDTH, wanted, one)
     return found
+
+
+def next_wave(sizes: Mapping[int, int]) -> list[int]:
+    """Of partitions that wait, by their sizes, those whose turn it is: the smallest, so that one large bucket does not
+    hold up all others."""
+    ranked = sorted(sizes, key=sizes.__getitem__)
+    fitting = bisect_right([*accumulate(map(sizes.__getitem__, ranked))], WAVE_MIN * comparing.LARGE)
+    return ranked[: max(fitting, WAVE_MIN)]
 
 
 async def shed(calls: Calls, node: NodeId, partitions: list[int], tag: int) -> int:

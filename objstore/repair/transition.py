@@ -1,10 +1,10 @@
 """Moving the metadata from one view to the next: fence, sync, switch. Everything needed to go on is in the map.
 
-    begin     newcomers forget what they knew of the partition (INV-6) and the map gets `next`: from now on every
-              operation needs majorities of both owner sets, under the joint tag
+    begin     newcomers forget what they knew of the partition (INV-6) and the map gets `next`: from its turn on every
+              operation needs majorities of both owner sets, under the joint tag. Partitions take turns, in waves
     fence     a majority of the old owners refuses older tags for good: no old-only operation can commit any more
     sync      per register the highest ballot of a majority of fenced old owners goes to a majority of the new ones
-    mark      the partition's bit in the map; its operations need the new owners alone
+    mark      the partition's bit in the map; its operations need the new owners alone, and the next wave begins
     finish    all marked: `next` becomes `current`, and former owners forget
 
 Three things sync must respect, or an acknowledged write could vanish (tests/unit/repair/test_transition.py):
@@ -44,9 +44,10 @@ from objstore.model.records import RegisterKey
 from objstore.placement.topology import Topology
 from objstore.register.forgetting import Look
 from objstore.register.quorum import has_majority
+from objstore.repair import comparing
 from objstore.repair.comparing import differing, in_turns
 from objstore.repair.controller import room_for_out
-from objstore.repair.fencing import fence, is_blank, large_ones, shed
+from objstore.repair.fencing import fence, is_blank, next_wave, shed, sizes_of
 from objstore.repair.ports import Settle
 from objstore.repair.reading import Whole, installing, look_at, pull_whole
 from objstore.repair.slices import give_way
@@ -149,7 +150,8 @@ class Transition:
             return Step(start)
         topology = self._topology_of(planned)
         same = [p for p in range(planned.partitions) if _same_owners(topology, p)]
-        return await self._put(start, msgspec.structs.replace(planned, synced=_with_bits(planned, same)))
+        waiting = await self._behind_next_wave(topology, set(range(planned.partitions)).difference(same))
+        return await self._put(start, _marked(planned, same, waiting))
 
     async def replace(self, start: Versioned, old: NodeId, new: Node) -> Step:
         """Publish a layout in which `new`, not a member yet, has every slot of `old`; `old` leaves when it holds."""
@@ -200,8 +202,9 @@ class Transition:
         `next`."""
         assert now.map.next is not None
         topology = self._topology_of(now.map)
-        left = [p for p in range(now.map.partitions) if not now.map.is_synced(p)]
-        if not left:
+        waiting = set(filter(now.map.is_waiting, range(now.map.partitions)))
+        left = [p for p in range(now.map.partitions) if not now.map.is_synced(p) and p not in waiting]
+        if not left and not waiting:
             return await self._finish(now)
         old = {p: topology.meta_owners(p, now.map.current) for p in left}
         fenced = await fence(self._calls, old, _joint_tag(now.map))
@@ -224,17 +227,24 @@ class Transition:
             else:
                 synced.append(partition)
 
-        large = await large_ones(self._calls, {p: [node for node in old[p] if node in fenced] for p in ready})
+        sizes = await sizes_of(self._calls, {p: [node for node in old[p] if node in fenced] for p in ready})
+        large = {p for p in ready if sizes[p] > comparing.LARGE}
         batches = _cut([p for p in ready if p not in large], BATCH) + _cut(sorted(large), LARGE_BATCH)
         for batch in batches:
             await in_parallel(WIDTH, batch, sync)
             if synced:
                 break
         why = next(iter(reasons), "")
-        if not synced:
+        if not synced and not waiting:
             return Step(now, why)
-        step = await self._put(now, msgspec.structs.replace(now.map, synced=_with_bits(now.map, synced)))
+        if not synced or len(batches) <= 1:  # all were tried: those that are stuck hold up no others
+            waiting = await self._behind_next_wave(topology, waiting)
+        step = await self._put(now, _marked(now.map, synced, waiting))
         return Step(step.now, step.held_up or (why if len(batches) <= 1 else ""))
+
+    async def _behind_next_wave(self, topology: Topology, waiting: set[int]) -> set[int]:
+        old = {partition: topology.meta_owners(partition, topology.map.current) for partition in sorted(waiting)}
+        return waiting.difference(next_wave(await sizes_of(self._calls, old)))
 
     async def _finish(self, now: Versioned) -> Step:
         assert now.map.next is not None
@@ -454,8 +464,15 @@ def _same_owners(topology: Topology, partition: int) -> bool:
     return sorted(old) == sorted(topology.meta_owners(partition, topology.map.next))
 
 
-def _with_bits(cluster_map: ClusterMap, partitions: Collection[int]) -> bytes:
-    bits = bytearray(cluster_map.synced or bytes(-(-cluster_map.partitions // 8)))
+def _marked(cluster_map: ClusterMap, synced: Collection[int], waiting: Collection[int]) -> ClusterMap:
+    """With these synced too, and only those waiting."""
+    none = bytes(-(-cluster_map.partitions // 8))
+    done, later = _with_bits(cluster_map.synced or none, synced), _with_bits(none, waiting) if waiting else b""
+    return msgspec.structs.replace(cluster_map, synced=done, waiting=later)
+
+
+def _with_bits(before: bytes, partitions: Collection[int]) -> bytes:
+    bits = bytearray(before)
     for partition in partitions:
         bits[partition >> 3] |= 1 << (partition & 7)
     return bytes(bits)

@@ -291,7 +291,7 @@ class Proposers:
     def send(self, node: NodeId, request: m.Request, payload: Buffer, told: ToldBy) -> None:
         begin_telling(lambda: self.call(node, request, payload), partial(told, node))
 
-    async def refresh(self, known: Topology | None = None) -> None:
+    async def refresh(self, known: Topology | None = None, partition: int | None = None) -> None:
         self.topology = Topology(self._coordinator.now().map)
 
 

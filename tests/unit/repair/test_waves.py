@@ -1,0 +1,106 @@
+"""Partitions take turns in a layout change: until its own, each is with its old owners alone."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from objstore.cluster.port import MAP_KEY
+from objstore.model.cluster import ClusterMap, View, decode_map, encode_map
+from objstore.model.ids import NodeId
+from objstore.placement.topology import Topology
+from objstore.repair import comparing, transition
+from objstore.repair.fencing import fence, next_wave
+from tests.sim.cluster import SimCluster
+from tests.sim.loop import run
+from tests.sim.runner import run_seed
+from tests.sim.seeds import first_of
+from tests.unit.engine.test_batching import fetch, put
+from tests.unit.repair.acceptors import append, key_of, layout_of, make_world
+from tests.unit.repair.test_transition import check, fill
+
+
+@pytest.fixture(autouse=True)
+def _all_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(comparing, "LARGE", 0)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "wave"),
+    [([], []), ([99], [0]), ([99, 50, 70], [1, 2]), ([9, 0, 99, 8, 3, 0], [1, 5, 4, 3, 0]), ([9, 9, 9], [0, 1])],
+)
+def test_a_wave_has_the_smallest_that_fit_and_two_at_least(
+    sizes: list[int], wave: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(comparing, "LARGE", 10)
+    assert next_wave(dict(enumerate(sizes))) == wave
+
+
+def test_what_waits_needs_no_newcomer_and_what_is_written_there_moves_later() -> None:
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        stored = await fill(world, 40)
+        layout = layout_of("ABCDEF", ["DEF"])
+        topology = Topology((await world.transition(2).begin(world.coordinator.now(), layout, ())).now.map)
+        waiting = [n for n in stored if topology.map.is_waiting(topology.partition_of_register(key_of(n)))]
+        assert 0 < len(waiting) < len(stored)
+        world.acceptors.down = dict.fromkeys(map(NodeId, "DEF"))
+        for number in waiting:
+            await append(world.registers(3 + number), key_of(number), b"meanwhile")
+            stored[number].append(b"meanwhile")
+        world.acceptors.down = {}
+        assert await world.change_layout(2, layout) == ""
+        assert world.coordinator.now().map.waiting == b""
+        world.acceptors.down = dict.fromkeys(map(NodeId, "ABC"))
+        await check(world, stored)
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("rows", [["DEF", "DEF", "ABD", "ABD"], ["ABD", "ABD", "DEF", "DEF"], ["DEF", "ABD"]])
+def test_partitions_that_are_stuck_hold_up_no_others(rows: list[str]) -> None:
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        await fill(world, 40)
+        leader = world.transition(2)
+        await leader.begin(world.coordinator.now(), layout_of("ABCDEF", rows), ())
+        world.acceptors.down = dict.fromkeys(map(NodeId, "EF"))
+        for _ in range(3):
+            step = await leader.advance(world.coordinator.now())
+        assert "bring back one of E F" in step.held_up
+        assert [step.now.map.is_synced(p) for p in range(4)] == [row == "ABD" for row in rows * 4][:4]
+
+    run(main, 1)
+
+
+def test_a_gateway_goes_on_where_a_turn_has_come_of_which_no_map_tells() -> None:
+    """As when a release that knows no turns has read there."""
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, repairer_count=1) as cluster:
+            one, two = cluster.engines[:2]
+            await one.create_bucket("b")
+            await put(one, "b", "k", b"before")
+            cluster.stop("repairer1")
+            now = decode_map(cluster.peek(MAP_KEY) or b"")
+            view, everything = View(now.current.epoch + 1, now.current.layout), range(now.partitions)
+            changing = replace(now, next=view, waiting=b"\xff" * (now.partitions // 8 or 1))
+            await cluster.coordinator("test").put(MAP_KEY, encode_map(changing))
+            await asyncio.sleep(1)
+            owners = {p: Topology(now).meta_owners(p, now.current) for p in everything}
+            assert len(await fence(one.peers, owners, 2 * view.epoch - 1)) == 6
+            await put(one, "b", "k", b"after")
+            assert await fetch(two, "b", "k") == b"after"
+            assert len((await two.list_objects("b")).entries) == 1
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("seed", first_of(1, [7, 9, 15, 29, 42, 44]))  # in which nodes go out
+def test_random_faults_break_no_promise(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    maps: list[ClusterMap] = []
+    monkeypatch.setattr(transition, "encode_map", lambda one: maps.append(one) or encode_map(one))
+    assert run_seed(seed) == []
+    assert any(one.waiting for one in maps)
