@@ -117,7 +117,7 @@ class Directory:
 
     def hasten(self, partition: int) -> None:
         """Until the next map, if that partition waits for its turn in this one: see `Topology.hastened`."""
-        if self.topology is not None and self.topology.map.is_waiting(partition):
+        if self.topology is not None:
             self.topology = self.topology.hastened(partition)
 
     async def wait_ready(self, timeout_s: float) -> None:

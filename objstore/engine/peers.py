@@ -109,7 +109,7 @@ class Peers:
 
         `partition`: whose owners have refused. If it still waits for its turn, that has come all the same: by a map
         that nobody shows, or by a release that knows no turns."""
-        if known is None or self.directory.topology is known:
+        if known is None or self.topology.map is known.map:
             await asyncio.shield(self._begin_refresh())
         if known is not None and partition is not None and self.topology.map is known.map:
             self.directory.hasten(partition)
@@ -128,7 +128,7 @@ class Peers:
         deadline = loop.time() + REFRESH_S
         asking = [asyncio.create_task(self._ask_coordinator()), *(asyncio.create_task(self._ask(n)) for n in some)]
         try:
-            while asking and self.topology is before and (left_s := deadline - loop.time()) > 0:
+            while asking and self.topology.map is before.map and (left_s := deadline - loop.time()) > 0:
                 done, _ = await asyncio.wait(asking, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     task.result()

@@ -116,7 +116,7 @@ class Topology:
         return self._meta[view.epoch].owners(partition)
 
     def meta_view(self, partition: int) -> MetaView:
-        """Tags only rise: 2e under epoch e alone, 2e-1 while a partition moves to e."""
+        """Tags rise from map to map: 2e under epoch e alone, 2e-1 while a partition moves to e."""
         known = self._meta_views.get(partition)
         if known is None:
             known = self._meta_views[partition] = self._meta_view(partition)
@@ -133,6 +133,8 @@ class Topology:
 
     def hastened(self, partition: int) -> Topology:
         """The same, but that this partition waits no more. That is always safe: its newcomers are prepared."""
+        if self.meta_view(partition) == self.coming_view(partition):
+            return self
         other = copy(self)
         other._meta_views = self._meta_views | {partition: self.coming_view(partition)}
         return other

@@ -20,7 +20,7 @@ UNKNOWN_EPOCHS = 1 << 20  # without a map: above the tags that nodes which are a
 @dataclass(frozen=True, slots=True)
 class Outlook:
     """How complete the owners are, over all metadata partitions. `partitions` of which `headless` have no majority
-    of live owners left: no request on them can be answered. `unsure`: of the owners so many are missing, or have
+    of live owners left: they answer no request, or cannot move. `unsure`: of the owners so many are missing, or have
     damaged journals, that an acknowledged write may be with none of the others."""
 
     partitions: int

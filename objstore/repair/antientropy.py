@@ -61,7 +61,7 @@ class AntiEntropy:
 
     async def heal(self, topology: Topology, partition: int, disputes: Sequence[Dispute]) -> int:
         """Returns how many registers could not be brought up to date now."""
-        view = topology.meta_view(partition)
+        view = topology.coming_view(partition)
         if len(view.sets) > 1:
             return 0
         failed = 0

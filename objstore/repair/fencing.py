@@ -53,12 +53,12 @@ async def fence(calls: Calls, owners: Mapping[int, Sequence[NodeId]], tag: int) 
 
 
 async def sizes_of(calls: Calls, owners: Mapping[int, Sequence[NodeId]]) -> dict[int, int]:
-    """In registers, by what the first of these owners counts who is up. Where he does not answer they are large."""
+    """In registers, by what the first of these owners counts who is up. Without those of which he says nothing."""
     wanted: dict[NodeId, list[int]] = {}
     for partition, nodes in owners.items():
         if node := next(filter(calls.is_up, nodes), None):
             wanted.setdefault(node, []).append(partition)
-    found = dict.fromkeys(owners, comparing.LARGE + 1)
+    found: dict[int, int] = {}
 
     async def one(node: NodeId) -> None:
         try:

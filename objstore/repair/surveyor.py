@@ -21,9 +21,9 @@ from operator import attrgetter
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
 from objstore.model.cluster import ErasureCode
-from objstore.model.errors import ObjstoreError
+from objstore.model.errors import ObjstoreError, StaleEpoch
 from objstore.model.ids import NodeId
-from objstore.placement.topology import Topology
+from objstore.placement.topology import MetaView, Topology
 from objstore.ports import Clock
 from objstore.register.acceptor import NONE
 from objstore.repair import comparing, following
@@ -72,6 +72,11 @@ class _Meta(LastRead):
     is_guessed: bool = False  # owners count as lagging only because they were not heard before
     heard: tuple[NodeId, ...] = ()  # owners that answered in the last look
     known_at: float = float("-inf")  # what is loaded is not older: a majority said so then
+    refused_in: int = 0  # the epoch in which an owner has last refused its tag
+
+    def view(self, topology: Topology, partition: int) -> MetaView:
+        """As `Topology.hastened`, where it waits for its turn and was refused."""
+        return topology.coming_view(partition) if self.refused_in == topology.epoch else topology.meta_view(partition)
 
 
 class Surveyor:
@@ -199,6 +204,8 @@ class Surveyor:
             except ObjstoreError as error:
                 log.debug("survey: registers of partition %d: %s", partition, error)
                 self._has_failed = True
+                if isinstance(error, StaleEpoch) and topology.map.is_waiting(partition):
+                    look.refused_in = topology.epoch
                 return
             self._registers.follow(partition, look.suspects)
             look.signature, look.at = look.seen if complete else None, now
@@ -384,7 +391,8 @@ class Surveyor:
         needed: dict[int, None],
     ) -> dict[bytes, int]:
         """Of one owner if all have `agreed`. Returns as `_load_lags`."""
-        look, view = self._meta[partition], topology.meta_view(partition)
+        look = self._meta[partition]
+        view = look.view(topology, partition)
         sources = answering[:1] if agreed is not None else answering
         ballots = {node: await comparing.ballots_on(self._calls, node, partition, view.tag) for node in sources}
         look.digest = None  # whatever happens meanwhile, what is loaded no longer belongs to it
@@ -452,7 +460,7 @@ class Surveyor:
     async def _load(
         self, topology: Topology, partition: int, wanted: Mapping[NodeId, Sequence[bytes]], needed: dict[int, None]
     ) -> None:
-        tag = topology.meta_view(partition).tag
+        tag = self._meta[partition].view(topology, partition).tag
         uploads = False
         try:
             for node, keys in wanted.items():

@@ -96,6 +96,7 @@ class Transition:
         self._coordinator = coordinator
         self._settle = settle
         self._last: Topology | None = None
+        self._sizes: dict[int, int] = {}  # of partitions that wait
 
     def _topology_of(self, cluster_map: ClusterMap) -> Topology:
         self._last = Topology(cluster_map, self._last)
@@ -198,8 +199,8 @@ class Transition:
     # --- go on ---
 
     async def advance(self, now: Versioned) -> Step:
-        """Sync up to BATCH partitions and mark them, and all blank ones; or finish. Call it again until the map has no
-        `next`."""
+        """Sync up to BATCH partitions and mark them, and all blank ones, and after the last begin the next wave; or
+        finish. Call it again until the map has no `next`."""
         assert now.map.next is not None
         topology = self._topology_of(now.map)
         waiting = set(filter(now.map.is_waiting, range(now.map.partitions)))
@@ -228,7 +229,7 @@ class Transition:
                 synced.append(partition)
 
         sizes = await sizes_of(self._calls, {p: [node for node in old[p] if node in fenced] for p in ready})
-        large = {p for p in ready if sizes[p] > comparing.LARGE}
+        large = {p for p in ready if p not in sizes or sizes[p] > comparing.LARGE}
         batches = _cut([p for p in ready if p not in large], BATCH) + _cut(sorted(large), LARGE_BATCH)
         for batch in batches:
             await in_parallel(WIDTH, batch, sync)
@@ -237,14 +238,17 @@ class Transition:
         why = next(iter(reasons), "")
         if not synced and not waiting:
             return Step(now, why)
-        if not synced or len(batches) <= 1:  # all were tried: those that are stuck hold up no others
+        if all_were_tried := not synced or len(batches) <= 1:  # those that are stuck hold up no others
             waiting = await self._behind_next_wave(topology, waiting)
         step = await self._put(now, _marked(now.map, synced, waiting))
-        return Step(step.now, step.held_up or (why if len(batches) <= 1 else ""))
+        return Step(step.now, step.held_up or (why if all_were_tried else ""))
 
     async def _behind_next_wave(self, topology: Topology, waiting: set[int]) -> set[int]:
-        old = {partition: topology.meta_owners(partition, topology.map.current) for partition in sorted(waiting)}
-        return waiting.difference(next_wave(await sizes_of(self._calls, old)))
+        """Sizes are asked for once in a change, and not in each wave: a node may hang."""
+        sizes = self._sizes = self._sizes if topology.map.waiting else {}
+        old = {p: topology.meta_owners(p, topology.map.current) for p in sorted(waiting) if p not in sizes}
+        sizes |= await sizes_of(self._calls, old)
+        return waiting.difference(next_wave({p: sizes.get(p, comparing.LARGE + 1) for p in sorted(waiting)}))
 
     async def _finish(self, now: Versioned) -> Step:
         assert now.map.next is not None

@@ -100,7 +100,7 @@ class RegAccepted(Message, frozen=True):
 
 class RegTaken(Message, frozen=True):
     """Answer to RegAccepts, in their order: whether it is accepted; else it has to be asked alone. `mark`: one as of
-    which all these are so."""
+    which all these are so; 0: unknown, as all were before."""
 
     taken: list[bool]
     mark: Count = 0

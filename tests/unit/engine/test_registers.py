@@ -280,4 +280,4 @@ def test_first_tries_share_their_messages_and_those_that_lost_go_alone(monkeypat
         assert [await words(ahead, key) for key in keys] == [[b"a", b"b"]] * len(keys)
 
     run(main, 5)
-    assert {type(call.args[0][0][0]) for call in joined.call_args_list} == {m.RegPrepare}
+    assert {type(call.args[0][0][0]) for call in joined.call_args_list} == {m.RegPrepare, m.RegRead}

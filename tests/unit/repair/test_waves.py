@@ -11,7 +11,7 @@ from objstore.cluster.port import MAP_KEY
 from objstore.model.cluster import ClusterMap, View, decode_map, encode_map
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
-from objstore.repair import comparing, transition
+from objstore.repair import comparing, fencing, transition
 from objstore.repair.fencing import fence, next_wave
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -19,6 +19,7 @@ from tests.sim.runner import run_seed
 from tests.sim.seeds import first_of
 from tests.unit.engine.test_batching import fetch, put
 from tests.unit.repair.acceptors import append, key_of, layout_of, make_world
+from tests.unit.repair.looker import Looker, check_records
 from tests.unit.repair.test_transition import check, fill
 
 
@@ -75,7 +76,22 @@ def test_partitions_that_are_stuck_hold_up_no_others(rows: list[str]) -> None:
     run(main, 1)
 
 
-def test_a_gateway_goes_on_where_a_turn_has_come_of_which_no_map_tells() -> None:
+def test_a_change_that_is_stuck_says_so_with_each_wave(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fencing, "WAVE_MIN", 1)
+    monkeypatch.setattr(transition, "LARGE_BATCH", 1)
+
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        await fill(world, 40)
+        leader = world.transition(2)
+        await leader.begin(world.coordinator.now(), layout_of("ABCDEF", ["DEF"]), ())
+        world.acceptors.down = dict.fromkeys(map(NodeId, "EF"))
+        assert all([(await leader.advance(world.coordinator.now())).held_up for _ in range(4)])
+
+    run(main, 1)
+
+
+def test_gateways_and_the_survey_go_on_where_a_turn_has_come_of_which_no_map_tells() -> None:
     """As when a release that knows no turns has read there."""
 
     async def main() -> None:
@@ -93,7 +109,11 @@ def test_a_gateway_goes_on_where_a_turn_has_come_of_which_no_map_tells() -> None
             assert len(await fence(one.peers, owners, 2 * view.epoch - 1)) == 6
             await put(one, "b", "k", b"after")
             assert await fetch(two, "b", "k") == b"after"
-            assert len((await two.list_objects("b")).entries) == 1
+            assert len((await two.list_objects("b")).names) == 1
+            looker = Looker(cluster)
+            await looker.look(3)
+            await check_records(looker)
+            await looker.directory.close()
 
     run(main, 1)
 
