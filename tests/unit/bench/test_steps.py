@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from itertools import islice
 
@@ -17,7 +16,7 @@ from objstore.bench.steps import Steps, key_of
 NOW = "20260131T235959Z"
 JOB = Job(
     Endpoint("x", "127.0.0.1", 9000, "key", "secret"), "bucket", "20000/", Phase("get", 20_000, 4, 1.0, 0.0), seed=7,
-    process=0, connections=4, written=[3, 5], begin_s=time.monotonic(),
+    process=0, connections=4, written=[3, 5], begin_s=1.0,  # a part of the seed
 )  # fmt: skip
 
 
