@@ -116,7 +116,7 @@ class Directory:
             self._take_map(raw, found)
 
     def hasten(self, partition: int) -> None:
-        """Until the next map, if that partition waits for its turn in this one: see `Topology.hastened`."""
+        """For the rest of this change, if that partition waits for its turn: see `Topology.hastened`."""
         if self.topology is not None:
             self.topology = self.topology.hastened(partition)
 

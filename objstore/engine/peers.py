@@ -111,7 +111,7 @@ class Peers:
         that nobody shows, or by a release that knows no turns."""
         if known is None or self.topology.map is known.map:
             await asyncio.shield(self._begin_refresh())
-        if known is not None and partition is not None and self.topology.map is known.map:
+        if known is not None and partition is not None and self.topology.epoch == known.epoch:
             self.directory.hasten(partition)
 
     def _begin_refresh(self) -> asyncio.Task[None]:

@@ -46,7 +46,8 @@ class Topology:
     """All questions of place, answered from one ClusterMap. Data uses the newest view."""
 
     def __init__(self, cluster_map: ClusterMap, before: Topology | None = None) -> None:
-        """`before`: what it has computed is taken over where it is the same; one change of layout takes many maps."""
+        """`before`: what it has computed is taken over where it is the same, and what was `hastened` there; one change
+        of layout takes many maps."""
         self.map = cluster_map
         self.code = cluster_map.code
         self.epoch = cluster_map.newest.epoch
@@ -61,6 +62,9 @@ class Topology:
             view.epoch: _Placement(b"meta", view, view.layout.meta, self._nodes) for view in views
         }
         self._meta_views: dict[int, MetaView] = {}
+        self._hastened: frozenset[int] = frozenset()
+        if before is not None and before._hastened and before.map.next == cluster_map.next:
+            self._hastened = before._hastened
         if before is not None and before.map.nodes == cluster_map.nodes:
             for epoch in [view.epoch for view in views if view in (before.map.current, before.map.next)]:
                 self._data[epoch], self._meta[epoch] = before._data[epoch], before._meta[epoch]
@@ -127,7 +131,7 @@ class Topology:
         return 2 * self.epoch if self.map.next is None else self.meta_view(self.partition_of_register(key)).tag
 
     def _meta_view(self, partition: int) -> MetaView:
-        if self.map.is_waiting(partition):
+        if self.map.is_waiting(partition) and partition not in self._hastened:
             return MetaView(2 * self.map.current.epoch, (self.meta_owners(partition, self.map.current),))
         return self.coming_view(partition)
 
@@ -136,7 +140,7 @@ class Topology:
         if self.meta_view(partition) == self.coming_view(partition):
             return self
         other = copy(self)
-        other._meta_views = self._meta_views | {partition: self.coming_view(partition)}
+        other._meta_views, other._hastened = {}, self._hastened | {partition}
         return other
 
     def coming_view(self, partition: int) -> MetaView:

@@ -43,7 +43,7 @@ from objstore.model.ids import NodeId
 from objstore.model.records import RegisterKey
 from objstore.placement.topology import Topology
 from objstore.register.forgetting import Look
-from objstore.register.quorum import has_majority
+from objstore.register.quorum import has_majority, is_quorum
 from objstore.repair import comparing
 from objstore.repair.comparing import differing, in_turns
 from objstore.repair.controller import room_for_out
@@ -151,7 +151,8 @@ class Transition:
             return Step(start)
         topology = self._topology_of(planned)
         same = [p for p in range(planned.partitions) if _same_owners(topology, p)]
-        waiting = await self._behind_next_wave(topology, set(range(planned.partitions)).difference(same))
+        up = set(filter(self._calls.is_up, topology.node_ids))
+        waiting = await self._behind_next_wave(topology, set(range(planned.partitions)).difference(same), up)
         return await self._put(start, _marked(planned, same, waiting))
 
     async def replace(self, start: Versioned, old: NodeId, new: Node) -> Step:
@@ -211,8 +212,8 @@ class Transition:
         fenced = await fence(self._calls, old, _joint_tag(now.map))
         ready = [p for p in left if has_majority(old[p], fenced)]
         reasons: dict[str, None] = {}
-        if len(ready) < len(left):
-            reasons[self._missing_old(topology, left, fenced)] = None
+        if unfenced := next((old[p] for p in left if not has_majority(old[p], fenced)), None):
+            reasons[_majority_lost(topology, "old", unfenced, fenced)] = None
         up = set(filter(self._calls.is_up, topology.node_ids))
         blank = {
             p for p in ready if is_blank(p, old[p], fenced) and has_majority(topology.meta_owners(p, now.map.next), up)
@@ -231,24 +232,28 @@ class Transition:
         sizes = await sizes_of(self._calls, {p: [node for node in old[p] if node in fenced] for p in ready})
         large = {p for p in ready if p not in sizes or sizes[p] > comparing.LARGE}
         batches = _cut([p for p in ready if p not in large], BATCH) + _cut(sorted(large), LARGE_BATCH)
-        for batch in batches:
-            await in_parallel(WIDTH, batch, sync)
+        while batches:
+            await in_parallel(WIDTH, batches.pop(0), sync)
             if synced:
                 break
+        if batches:
+            return await self._put(now, _marked(now.map, synced, waiting))
         why = next(iter(reasons), "")
-        if not synced and not waiting:
-            return Step(now, why)
-        if all_were_tried := not synced or len(batches) <= 1:  # those that are stuck hold up no others
-            waiting = await self._behind_next_wave(topology, waiting)
-        step = await self._put(now, _marked(now.map, synced, waiting))
-        return Step(step.now, step.held_up or (why if all_were_tried else ""))
+        behind = await self._behind_next_wave(topology, waiting, up)  # those that are stuck hold up no others
+        if not synced and behind == waiting:
+            return Step(now, why or _why_stuck(topology, min(waiting), up))
+        step = await self._put(now, _marked(now.map, synced, behind))
+        return Step(step.now, step.held_up or why)
 
-    async def _behind_next_wave(self, topology: Topology, waiting: set[int]) -> set[int]:
-        """Sizes are asked for once in a change, and not in each wave: a node may hang."""
+    async def _behind_next_wave(self, topology: Topology, waiting: set[int], up: Collection[NodeId]) -> set[int]:
+        """Also those that could not move: their old owners may go on alone.
+
+        Sizes are asked for once in a change, and not in each wave: a node may hang."""
+        able = [p for p in sorted(waiting) if is_quorum(topology.coming_view(p).sets, up)]
         sizes = self._sizes = self._sizes if topology.map.waiting else {}
-        old = {p: topology.meta_owners(p, topology.map.current) for p in sorted(waiting) if p not in sizes}
+        old = {p: topology.meta_owners(p, topology.map.current) for p in able if p not in sizes}
         sizes |= await sizes_of(self._calls, old)
-        return waiting.difference(next_wave({p: sizes.get(p, comparing.LARGE + 1) for p in sorted(waiting)}))
+        return waiting.difference(next_wave({p: sizes.get(p, comparing.LARGE + 1) for p in able}))
 
     async def _finish(self, now: Versioned) -> Step:
         assert now.map.next is not None
@@ -391,13 +396,6 @@ class Transition:
             return Step(before, "the map was changed by someone else; reading it again")
         return Step(Versioned(after, revision))
 
-    def _missing_old(self, topology: Topology, left: Sequence[int], fenced: Collection[NodeId]) -> str:
-        for partition in left:
-            owners = topology.meta_owners(partition, topology.map.current)
-            if not has_majority(owners, fenced):
-                return _majority_lost(topology, "old", owners, fenced)
-        return ""
-
 
 async def release_journals(calls: Calls, cluster_map: ClusterMap, leases: Mapping[NodeId, NodeLease]) -> None:
     """Members that lost their index were synced by their peers before this layout held: nobody needs what they have
@@ -485,6 +483,13 @@ def _with_bits(before: bytes, partitions: Collection[int]) -> bytes:
 def _need_majority(topology: Topology, which: str, owners: Sequence[NodeId], nodes: Collection[NodeId]) -> None:
     if not has_majority(owners, nodes):
         raise QuorumLost(_majority_lost(topology, which, owners, nodes))
+
+
+def _why_stuck(topology: Topology, partition: int, up: Collection[NodeId]) -> str:
+    old, new = topology.coming_view(partition).sets
+    if has_majority(old, up):
+        return _majority_lost(topology, "new", new, up)
+    return _majority_lost(topology, "old", old, up)
 
 
 def _majority_lost(topology: Topology, which: str, owners: Sequence[NodeId], nodes: Collection[NodeId]) -> str:

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from objstore.cluster.port import MAP_KEY
+from objstore.model.clock import Ballot
 from objstore.model.cluster import ClusterMap, View, decode_map, encode_map
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
@@ -76,6 +77,28 @@ def test_partitions_that_are_stuck_hold_up_no_others(rows: list[str]) -> None:
     run(main, 1)
 
 
+@pytest.mark.parametrize(("lost", "which"), [("EF", "new"), ("BC", "old")])
+def test_no_turn_comes_to_partitions_that_could_not_move(lost: str, which: str) -> None:
+    """They would need both sets of owners from then on."""
+
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        stored = await fill(world, 40)
+        leader, layout = world.transition(2), layout_of("ABCDEF", ["DEF"])
+        begun = await leader.begin(world.coordinator.now(), layout, ())
+        assert begun.now.map.waiting
+        world.acceptors.down = dict.fromkeys(map(NodeId, lost))
+        for _ in range(3):
+            step = await leader.advance(world.coordinator.now())
+            assert step.now == begun.now and f"3 {which} owners of a partition only 1 answer" in step.held_up
+        world.acceptors.down = {}
+        assert await world.change_layout(2, layout) == ""
+        world.acceptors.down = dict.fromkeys(map(NodeId, "ABC"))
+        await check(world, stored)
+
+    run(main, 1)
+
+
 def test_a_change_that_is_stuck_says_so_with_each_wave(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fencing, "WAVE_MIN", 1)
     monkeypatch.setattr(transition, "LARGE_BATCH", 1)
@@ -85,8 +108,56 @@ def test_a_change_that_is_stuck_says_so_with_each_wave(monkeypatch: pytest.Monke
         await fill(world, 40)
         leader = world.transition(2)
         await leader.begin(world.coordinator.now(), layout_of("ABCDEF", ["DEF"]), ())
-        world.acceptors.down = dict.fromkeys(map(NodeId, "EF"))
+        world.acceptors.silent = set(map(NodeId, "EF"))
         assert all([(await leader.advance(world.coordinator.now())).held_up for _ in range(4)])
+
+    run(main, 1)
+
+
+def test_a_small_partition_that_is_stuck_costs_the_waves_of_large_ones_no_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fencing, "WAVE_MIN", 1)
+
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        await fill(world, 40)
+        for node in "ABC":
+            world.acceptors.table(NodeId(node), 0).clear()
+        leader = world.transition(2)
+        await leader.begin(world.coordinator.now(), layout_of("ABCDEF", ["DEF", "ABD", "ABD", "ABD"]), ())
+        for node in "ABC":
+            world.acceptors.floors[NodeId(node), 0] = Ballot(1, 1)  # so it is not blank
+        world.acceptors.silent = set(map(NodeId, "EF"))
+        steps = [await leader.advance(world.coordinator.now()) for _ in range(4)]
+        assert [step.now.map.synced_count for step in steps] == [0, 1, 2, 3]
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("maps_come", [False, True])
+def test_who_is_refused_in_a_waiting_partition_takes_its_turn_for_come_until_the_change_ends(maps_come: bool) -> None:
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, repairer_count=1) as cluster:
+            cluster.stop("repairer1")
+            peers, now = cluster.engines[0].peers, decode_map(cluster.peek(MAP_KEY) or b"")
+            epoch, size = now.current.epoch + 1, now.partitions // 8
+
+            async def show(current: View, waiting: bytes) -> None:
+                later = replace(now, current=current, next=replace(current, epoch=current.epoch + 1))
+                raw = encode_map(replace(later, waiting=waiting.ljust(size, b"\0")))
+                await cluster.coordinator("test").put(MAP_KEY, raw)
+                await asyncio.sleep(1)
+                assert peers.directory.raw_map == raw
+
+            await show(now.current, b"\x0f")
+            known = peers.topology
+            if maps_come:
+                await show(now.current, b"\x07")
+            await peers.refresh(known, 0)
+            await show(now.current, b"\x03")
+            assert [peers.topology.meta_view(p).tag for p in (0, 1)] == [2 * epoch - 1, 2 * epoch - 2]
+            await show(replace(now.current, epoch=epoch), b"\x03")
+            await peers.refresh(known, 1)
+            assert [peers.topology.meta_view(p).tag for p in (0, 1)] == [2 * epoch, 2 * epoch]
 
     run(main, 1)
 
