@@ -239,6 +239,7 @@ class Transition:
         if batches:
             return await self._put(now, _marked(now.map, synced, waiting))
         why = next(iter(reasons), "")
+        up = set(filter(self._calls.is_up, topology.node_ids))  # anew: the syncs may have taken long
         behind = await self._behind_next_wave(topology, waiting, up)  # those that are stuck hold up no others
         if not synced and behind == waiting:
             return Step(now, why or _why_stuck(topology, min(waiting), up))
@@ -487,9 +488,8 @@ def _need_majority(topology: Topology, which: str, owners: Sequence[NodeId], nod
 
 def _why_stuck(topology: Topology, partition: int, up: Collection[NodeId]) -> str:
     old, new = topology.coming_view(partition).sets
-    if has_majority(old, up):
-        return _majority_lost(topology, "new", new, up)
-    return _majority_lost(topology, "old", old, up)
+    which, owners = ("new", new) if has_majority(old, up) else ("old", old)
+    return _majority_lost(topology, which, owners, up)
 
 
 def _majority_lost(topology: Topology, which: str, owners: Sequence[NodeId], nodes: Collection[NodeId]) -> str:

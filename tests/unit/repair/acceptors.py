@@ -288,6 +288,9 @@ class Proposers:
     def are_up(self, nodes: tuple[NodeId, ...]) -> tuple[bool, ...]:
         return tuple(self.is_up(node) for node in nodes)
 
+    def is_hopeless(self, sets: object, tried_s: float) -> bool:
+        return False
+
     def send(self, node: NodeId, request: m.Request, payload: Buffer, told: ToldBy) -> None:
         begin_telling(lambda: self.call(node, request, payload), partial(told, node))
 

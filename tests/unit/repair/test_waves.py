@@ -14,6 +14,7 @@ from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
 from objstore.repair import comparing, fencing, transition
 from objstore.repair.fencing import fence, next_wave
+from objstore.wire.messages import RegInstall, Request
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.sim.runner import run_seed
@@ -95,6 +96,24 @@ def test_no_turn_comes_to_partitions_that_could_not_move(lost: str, which: str) 
         assert await world.change_layout(2, layout) == ""
         world.acceptors.down = dict.fromkeys(map(NodeId, "ABC"))
         await check(world, stored)
+
+    run(main, 1)
+
+
+def test_nor_where_owners_have_died_during_the_wave_before() -> None:
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        await fill(world, 40)
+        leader = world.transition(2)
+        begun = await leader.begin(world.coordinator.now(), layout_of("ABCDEF", ["DEF"]), ())
+
+        def die(node: NodeId, request: Request) -> None:
+            if isinstance(request, RegInstall):
+                world.acceptors.down = dict.fromkeys(map(NodeId, "EF"))
+
+        world.acceptors.before_call = die
+        step = await leader.advance(begun.now)
+        assert step.held_up and step.now.map.waiting == begun.now.map.waiting != b""
 
     run(main, 1)
 
