@@ -21,6 +21,7 @@ from objstore.model.quota import NOTHING, Need
 from objstore.model.records import BucketState, KeyState, PartState, RegisterKey, Space, decode
 from objstore.ports import Buffer
 from objstore.register.change import Change, Outcome, body_of
+from objstore.register.combining import Alone
 
 Work = TypeVar("Work", bound=Callable[..., Awaitable[Any]])
 
@@ -72,8 +73,8 @@ class Metered:
             admit(more)
             return outcome
 
-        with self._quotas.deciding(ledger) as admit:
-            result = await self._registers.change(key, watched, op=op, born=born)
+        with self._quotas.deciding(ledger) as admit:  # what a change has freed counts when it has ended
+            result = await self._registers.change(key, Alone(watched), op=op, born=born)
         self._quotas.spend(ledger, more)
         return result
 

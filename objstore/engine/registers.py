@@ -8,7 +8,6 @@ retried, never reported as a condition.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from math import inf
@@ -18,24 +17,25 @@ from objstore.engine.alarms import Alarms
 from objstore.engine.batching import ReadBatches, RoundBatches
 from objstore.engine.convoys import Convoys
 from objstore.engine.known import BYTES_MAX, Known
-from objstore.engine.listing import LOST_PAUSE_S, BucketScan
+from objstore.engine.listing import BucketScan
 from objstore.engine.peers import Peers
 from objstore.engine.reserving import Reservations
+from objstore.engine.retries import Retries
 from objstore.engine.running import Machine, Running
 from objstore.engine.shared_reads import SharedReads
 from objstore.engine.still import Still
-from objstore.engine.turns import TURN_S, Turns
+from objstore.engine.turns import Turns
 from objstore.engine.vouching import Vouching
 from objstore.model import limits
 from objstore.model.clock import ZERO, Ballot, BallotClock
 from objstore.model.cores import Starved, never_starved
-from objstore.model.errors import GivenUp, InsufficientStorage, QuorumLost
+from objstore.model.errors import GivenUp, InsufficientStorage, PerhapsWritten, QuorumLost
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import ABSENT, RegisterKey, Space, Value
 from objstore.placement.topology import Topology
 from objstore.ports import Boards, Clock, Random
 from objstore.register.board import folder_around, name_of, name_of_folder
-from objstore.register.change import Change, Decision, apply
+from objstore.register.change import Change, Decision, Operation, OwnIds, apply
 from objstore.register.proposer import Done, Promised, ReadRound, Retry, ShortWrite, Target, WriteRound
 from objstore.register.quorum import Sets, majority_first, members, sparing
 from objstore.register.scan import FLAT, Rollup
@@ -46,8 +46,6 @@ HEDGE_USUAL = 3.0  # longer than so many usual rounds, as more questions are no 
 HEDGE_MAX_S = 0.5  # but not longer than this
 SYNCS_S = 0.02  # a write may take so long for its disks alone
 _LEARNING = 0.05  # weight of one round in what is usual
-BACKOFF_S = 0.004  # mean first pause after a lost race, doubled per loss
-BACKOFF_MAX_S = 0.25
 FEW_WRITES = 16  # see `Convoys`
 WAITING_TIMES = 1  # two convoys take turns: nodes store one while the gateway, which has as much to do, makes the other
 _OBJECT = Space.OBJECT  # for `peek`: a member of an enum is slow to look up
@@ -79,7 +77,7 @@ class Registers:
         self.admission = peers.admission
         self._stile = peers.admission.stile
         self._clock = clock
-        self._random = random
+        self._retries = Retries(peers, clock, random)
         self._ballots = BallotClock(int.from_bytes(random.bytes(6), "big") | 1)
         self._ids_ms = 0
         self._usual_s: dict[type, float] = {ReadRound: 0.0, WriteRound: 0.0, ShortWrite: 0.0}
@@ -94,7 +92,8 @@ class Registers:
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
         self._convoys = Convoys(FEW_WRITES, WAITING_TIMES, starved_s)
-        self._turns = Turns()
+        self._turns = Turns(self._write_now)
+        self._own = OwnIds(self._ballots.proposer)
         self._alarms = Alarms()
         self.ended_at = -inf  # monotonic seconds: when the last round had its outcome
 
@@ -148,7 +147,7 @@ class Registers:
             if isinstance(outcome, Done):
                 return outcome.value
             if outcome is Retry.CONTENDED:  # a writer is between its rounds
-                return (await self._write(key, _again, deadline)).value
+                return (await self._write(key, None, deadline)).value
             attempt += 1
             await self._pause(outcome, attempt, deadline, key, topology)
 
@@ -173,7 +172,7 @@ class Registers:
 
     async def settle(self, key: RegisterKey) -> None:
         """Write again what is there, under a ballot above all others. Raises QuorumLost when no majority answers."""
-        await self._write(key, _again, self._clock.monotonic() + limits.OPERATION_TIMEOUT_S)
+        await self._write(key, None, self._clock.monotonic() + limits.OPERATION_TIMEOUT_S)
 
     async def change(
         self, key: RegisterKey, change: Change, *, op: bytes | None = None, born: int | None = None
@@ -184,18 +183,13 @@ class Registers:
         given such ids up here.
 
         Raises what `change` raised (at a chosen value), InsufficientStorage when the replicas are full, or
-        QuorumLost: then it may or may not have happened. (So it may after an InsufficientStorage that says so.)
+        QuorumLost: then it may or may not have happened. (So it may after PerhapsWritten.)
         """
         self._stile.has_seen_others = True
-        op = op or self._random.bytes(16)
         if born:
             self._ballots.go_beyond(born)
-        done = await self._write(
-            key,
-            lambda value, ballot, first_accept: apply(value, change, op, ballot, first_accept, born),
-            self._clock.monotonic() + limits.OPERATION_TIMEOUT_S,
-            may_be_short=True,
-        )
+        deadline = self._clock.monotonic() + limits.OPERATION_TIMEOUT_S
+        done = await self._write(key, Operation(change, op or None, born), deadline)
         if isinstance(done.error, GivenUp):
             self._ids_ms = max(self._ids_ms, (done.error.floor >> 16) + 1)
         try:
@@ -259,31 +253,48 @@ class Registers:
         return max(self._clock.wall_ms(), self._ids_ms)
 
     async def close(self) -> None:
+        await self._turns.close()
         if self._vouching is not None:
             self._vouching.close()
         if self._reservations is not None:
             await self._reservations.close()
 
-    async def _write(self, key: RegisterKey, decide: Decide, deadline: float, *, may_be_short: bool = False) -> Done:
-        if not (has_turn := self._turns.take(key)):
-            began = self._clock.monotonic()
-            has_turn = await self._turns.wait(key)
-            deadline += max(0.0, self._clock.monotonic() - began - TURN_S)  # behind writes that succeeded
+    async def _write(self, key: RegisterKey, operation: Operation | None, deadline: float) -> Done:
+        """Without an operation what is there is written again."""
+        turn: Done | bool = self._turns.take(key)
+        if not turn:
+            came_at = asyncio.get_running_loop().time()
+            if isinstance(turn := await self._turns.wait(key, operation, deadline), Done):
+                return turn
+            deadline += self._turns.credit_s(key, came_at)
         has_succeeded = False
         try:
-            with self._convoys as leaving:
-                if leaving is not None:
-                    await leaving
-                done = await self._race(key, decide, deadline, may_be_short=may_be_short)
-                has_succeeded = True
-                return done
+            done = await self._write_now(key, operation, deadline)
+            has_succeeded = True
+            return done
         finally:
-            if has_turn:
+            if turn:
                 self._turns.pass_on(key, has_succeeded=has_succeeded)
+
+    async def _write_now(self, key: RegisterKey, operation: Operation | None, deadline: float) -> Done:
+        with self._convoys as leaving:
+            if leaving is not None:
+                await leaving
+            if operation is None:
+                return await self._race(key, _again, deadline, may_be_short=False)
+            change, op, born, own = operation.change, operation.id or self._own.begin(), operation.born, self._own
+
+            def decide(value: Value, ballot: Ballot, first_accept: int | None) -> Decision:
+                return apply(value, change, op, ballot, first_accept, born, own)
+
+            try:
+                return await self._race(key, decide, deadline, may_be_short=True)
+            finally:
+                own.end(op)
 
     async def _race(self, key: RegisterKey, decide: Decide, deadline: float, *, may_be_short: bool) -> Done:
         first_accept: int | None = None
-        attempt = 0
+        attempt = lead_ms = 0
         reserved: Promised | None = None  # if it was tried
         if self._reservations is not None:
             target = self._target(key)
@@ -291,13 +302,13 @@ class Registers:
             if may_be_short and promised is None:
                 promised = reserved = self._reservations.take(target)
             if may_be_short and promised is not None:
-                done, first_accept = await self._write_short(target, promised, decide, deadline)
+                done, first_accept = await self._write_short(key, target, promised, decide, deadline)
                 if done is not None:
                     return done
                 if first_accept is None:
                     reserved = None
         while True:
-            ballot = self._ballots.next(self._clock.wall_ms())
+            ballot = self._ballots.next(self._clock.wall_ms() + lead_ms)
             decision = partial(_swap, decide, ballot, first_accept)
             topology = self._peers.topology
             target = self._target(key)
@@ -331,9 +342,10 @@ class Registers:
                 told = await self._told_by_a_read(key, partial(_swap, decide, ballot, None), deadline)
                 if told is not None:
                     return told
+            lead_ms = self._retries.lead_ms(deadline) if outcome is Retry.CONTENDED else 0
 
     async def _write_short(
-        self, target: Target, promised: Promised, decide: Decide, deadline: float
+        self, key: RegisterKey, target: Target, promised: Promised, decide: Decide, deadline: float
     ) -> tuple[Done | None, int | None]:
         """In one round. Also the time of the accept, if one was sent."""
         now = self._ballots.next(self._clock.wall_ms())
@@ -347,6 +359,8 @@ class Registers:
             self._keep(machine, outcome)
             self._written.keep(target, promised.ballot, outcome.value)
             return outcome, now.time
+        if machine.highest > now:  # a prepare would have lost, too: that rival is at work
+            await self._pause(Retry.CONTENDED, 1, deadline, key, self._peers.topology)
         return None, now.time if machine.accept_sent else None
 
     def _write_in_two_rounds(self) -> None:
@@ -433,27 +447,7 @@ class Registers:
         return Target(key.pack(), partition, view.tag, view.sets)
 
     async def _pause(self, why: Retry, attempt: int, deadline: float, key: RegisterKey, topology: Topology) -> None:
-        """Wait before another attempt than that under `topology`; raise near the deadline, or with too many gone."""
-        pause = LOST_PAUSE_S
-        if why is Retry.STALE:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(0.0, deadline - self._clock.monotonic())):
-                    await self._peers.refresh(topology, topology.partition_of_register(key))
-            pause = min(BACKOFF_S * 2**attempt, LOST_PAUSE_S)  # there may be no later map to be had for a while
-        elif why is Retry.CONTENDED:
-            pause = min(BACKOFF_S * 2**attempt, BACKOFF_MAX_S) * self._random.uniform(0.0, 2.0)
-        left_s = deadline - self._clock.monotonic()
-        tried_s = limits.OPERATION_TIMEOUT_S - left_s
-        if pause >= left_s or (why is Retry.LOST and self._peers.is_hopeless(self._target(key).sets, tried_s)):
-            raise QuorumLost(self._why_lost(why, key))
-        await asyncio.sleep(pause)
-
-    def _why_lost(self, why: Retry, key: RegisterKey) -> str:
-        topology = self._peers.topology
-        owners = members(topology.meta_view(topology.partition_of_register(key)).sets)
-        missing = [topology.node(node).name for node in owners if not self._peers.is_up(node)]
-        tail = f"; not answering: {', '.join(missing)}" if missing else ""
-        return f"no majority of the key's replicas agreed in time ({why.value}){tail}"
+        await self._retries.pause(why, attempt, deadline, key, topology, self._usual_s[WriteRound])
 
     def _patience_s(self, kind: type) -> float:
         """How long a majority may take."""
@@ -482,7 +476,7 @@ class Registers:
             self._ballots.observe(machine.highest)
         if machine.outcome is Retry.LOST and running.full is not None:
             if isinstance(machine, WriteRound) and machine.may_have_happened:
-                raise InsufficientStorage(f"It is not known whether this write happened. {running.full}")
+                raise PerhapsWritten(f"It is not known whether this write happened. {running.full}")
             raise InsufficientStorage(str(running.full))  # that one would hold this frame, and the round
         return machine.outcome if machine.outcome is not None else Retry.LOST
 

@@ -223,6 +223,10 @@ class InsufficientStorage(Unavailable):
     pass
 
 
+class PerhapsWritten(InsufficientStorage):
+    """Room ended when some replica may have had the value already."""
+
+
 class Corrupt(ObjstoreError):
     pass
 

@@ -4,6 +4,8 @@ A value carries the results of its recent operations. A proposer that lost its a
 again under a higher ballot; if the first attempt took effect after all, its result is found here (INV-3).
 Records are pruned by count and age. That is safe for any pruning: `ops_floor` is the highest ballot time that
 was pruned, and an operation whose first accept was sent at or below it no longer knows its fate: UNKNOWN.
+A process takes the records of its own operations out once these have ended, and that raises no floor: so it does not
+push out those of others, however often it writes.
 
 An operation may name things with ids of their own (fragments on disks), which garbage collection gives up when nobody
 names them for long. `ids_floor` is how it makes sure that nobody will: operations with ids born at or below it are
@@ -40,6 +42,35 @@ Change = Callable[[bytes], Outcome]
 Pure and repeatable: it may run several times."""
 
 
+class Operation(msgspec.Struct, frozen=True):
+    change: Change
+    id: bytes | None = None  # 16 bytes, the same for all retries of a client; None: nobody else will repeat it
+    born: int | None = None  # as of `apply`
+
+
+class OwnIds:
+    """The ids that a process gives to operations which it alone retries."""
+
+    def __init__(self, process: int) -> None:
+        """process: 64 bits that no other has."""
+        self._prefix = process.to_bytes(8, "big")
+        self._count = 0
+        self._open: set[bytes] = set()
+
+    def begin(self) -> bytes:
+        self._count += 1
+        op = self._prefix + self._count.to_bytes(8, "big")
+        self._open.add(op)
+        return op
+
+    def end(self, op: bytes) -> None:
+        """It is never decided again, whatever has become of it."""
+        self._open.discard(op)
+
+    def has_ended(self, op: bytes) -> bool:
+        return op.startswith(self._prefix) and op not in self._open
+
+
 class Decision(msgspec.Struct, frozen=True):
     """`value` None: nothing to write, but the value read must be known to be chosen before `result` or
     `error` may be told. `keep_data`: the inline data of the value read goes into the new value, or what `joined`
@@ -62,7 +93,13 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def apply(
-    value: Value, change: Change, op: bytes, ballot: Ballot, first_accept: int | None, born: int | None = None
+    value: Value,
+    change: Change,
+    op: bytes,
+    ballot: Ballot,
+    first_accept: int | None,
+    born: int | None = None,
+    own: OwnIds | None = None,
 ) -> Decision:
     """Decide operation `op` on the highest accepted `value` under `ballot`. (What is written in one round is remembered
     as of `ballot`, which is above the one that it has. So the next ballot has to be above what is remembered.)
@@ -90,7 +127,7 @@ def apply(
         return Decision(None, error=refused.with_traceback(None))  # which leads to who keeps the decision: a cycle
     if outcome.body is None:
         return Decision(None, outcome.result)
-    ops, floor = _pruned(register, OpRecord(op, time, outcome.result))
+    ops, floor = _pruned(register, OpRecord(op, time, outcome.result), own)
     body = outcome.stamped(ballot.pack()) if outcome.stamped is not None else outcome.body
     state = encode(Register(body, ops, floor, max(ids_floor, outcome.ids_floor)))
     new = Value(outcome.listing, state, outcome.data or b"")
@@ -110,11 +147,11 @@ def floor_needed(register: Register) -> int:
     return max(newest, register.ids_floor + (limits.WRITE_TIME_MAX_MS << 16)) if register.ids_floor else newest
 
 
-def _pruned(register: Register, newest: OpRecord) -> tuple[tuple[OpRecord, ...], int]:
+def _pruned(register: Register, newest: OpRecord, own: OwnIds | None) -> tuple[tuple[OpRecord, ...], int]:
     if not register.ops:
         return (newest,), register.ops_floor
     horizon = newest.ballot_time - (limits.OPS_KEPT_MS << 16)
-    ops = (*register.ops, newest)
+    ops = (*(r for r in register.ops if own is None or not own.has_ended(r.op)), newest)
     kept = tuple(r for r in ops[-limits.OPS_KEPT_MAX :] if r.ballot_time >= horizon)
     dropped = ops[: len(ops) - len(kept)]
     assert kept[-1] is newest, "ballots of one register rise"

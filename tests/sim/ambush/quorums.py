@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
+from objstore.engine.engine import Engine
 from objstore.model import limits
 from objstore.model.cluster import ErasureCode
 from objstore.model.errors import ObjstoreError
@@ -163,12 +165,12 @@ def forgotten(seed: int) -> list[str]:
     """Results are kept for two operations only, and many clients race on a rough network: late retries are common."""
 
     async def main() -> list[str]:
-        async with SimCluster(seed, nodes=4, code=SMALL, repairer_count=1) as cluster:
+        async with SimCluster(seed, nodes=4, code=SMALL, gateways=4, repairer_count=1) as cluster:
             counter = Counter(cluster)
             cluster.network.faults = NetworkFaults(loss=0.2, repeat=0.05, slow=0.2, slow_s=0.6)
             end = cluster.loop.time() + 6.0
             async with asyncio.TaskGroup() as group:
-                for engine in cluster.engines * 4:
+                for engine in cluster.engines * 2:
                     group.create_task(counter.client(engine, end, pause_s=0.02))
             cluster.network.faults = CALM
             return await counter.finish()
@@ -178,6 +180,31 @@ def forgotten(seed: int) -> list[str]:
         return run(main, seed)[0]
     finally:
         limits.OPS_KEPT_MAX = kept
+
+
+def crowds(seed: int) -> list[str]:
+    """Many clients of each gateway add to one counter; some on condition, who may not wait for the end (INV-38)."""
+
+    async def main() -> list[str]:
+        async with SimCluster(seed, nodes=4, code=SMALL, gateways=3, repairer_count=1) as cluster:
+            counter, random = Counter(cluster, copied=bool(seed % 2)), cluster.random
+            cluster.network.faults = NetworkFaults(loss=0.02, repeat=0.05, slow=0.1, slow_s=0.1 + 0.7 * (seed % 3))
+            end = cluster.loop.time() + 5.0
+
+            async def impatient(engine: Engine) -> None:
+                while cluster.loop.time() < end:
+                    with contextlib.suppress(ObjstoreError, TimeoutError):
+                        async with asyncio.timeout(random.expovariate(5)):
+                            await counter.add_to_even(engine)
+
+            async with asyncio.TaskGroup() as group:
+                for engine in cluster.engines * 3:
+                    group.create_task(counter.client(engine, end, pause_s=0.02))
+                    group.create_task(impatient(engine))
+            cluster.network.faults = CALM
+            return await counter.finish()
+
+    return run(main, seed)[0]
 
 
 async def owners(cluster: SimCluster, counter: Counter) -> list[SimNode]:

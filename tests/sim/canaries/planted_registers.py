@@ -9,6 +9,8 @@ PROPOSER = "objstore.register.proposer"
 ACCEPTOR = "objstore.register.acceptor"
 QUORUM = "objstore.register.quorum"
 SHELL = "objstore.engine.registers"
+COMBINING = "objstore.register.combining"
+TURNS = "objstore.engine.turns"
 COPIES = "objstore.register.copies"
 WRITTEN = "objstore.register.written"
 VOUCHING = "objstore.engine.vouching"
@@ -39,6 +41,29 @@ CANARIES = (
         "results of operations are pruned, and the floor that tells a late retry so is not raised",
         limit=50,
         quick=True,
+    ),
+    Canary(
+        "records of others taken out",
+        CHANGE,
+        (Edit("op.startswith(self._prefix) and op not in self._open", "op not in self._open"),),
+        "ambush crowds",
+        "INV-3: a process takes every operation for ended that is not one of its own under way",
+        limit=30,
+    ),
+    Canary(
+        "answers of the last try",
+        COMBINING,
+        (Edit("self._tries[int(result) - 1]", "self._tries[-1]"),),
+        "pytest tests/unit/register/test_combining.py",
+        "INV-38: combined changes are told what their last try has found, though an earlier one took effect",
+    ),
+    Canary(
+        "a member of a group goes on alone",
+        TURNS,
+        (Edit("(moved_at > since or one.group is not None)", "moved_at > since"),),
+        "ambush crowds",
+        "INV-38: who has waited long tries by himself, while the group that has his change is still under way",
+        limit=30,
     ),
     Canary(
         "read without write-back",
@@ -185,9 +210,8 @@ CANARIES = (
         SHELL,
         (
             Edit(
-                "lambda value, ballot, first_accept: apply(value, change, op, ballot, first_accept, born),",
-                "lambda value, ballot, first_accept: apply("
-                "value, change, op if first_accept is None else self._random.bytes(16), ballot, first_accept, born),",
+                "apply(value, change, op, ballot, first_accept, born, own)",
+                "apply(value, change, op if first_accept is None else own.begin(), ballot, first_accept, born, own)",
             ),
         ),
         "ambush counters",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 from unittest.mock import Mock
 
@@ -10,6 +11,7 @@ import pytest
 
 from objstore.engine import batching
 from objstore.engine.registers import Registers
+from objstore.engine.turns import _Waiting
 from objstore.model.clock import Ballot
 from objstore.model.errors import InsufficientStorage, NotFound, PreconditionFailed, Unreachable
 from objstore.model.ids import NodeId
@@ -245,15 +247,20 @@ def test_rounds_leave_no_cycles() -> None:
         await words(registers, key_of(0))
         with pytest.raises(PreconditionFailed):
             await registers.change(key_of(0), refuse)
+        await asyncio.gather(*[refused(registers) for _ in range(3)])  # two of them together
         world.acceptors.full = {A, B, C}
         with pytest.raises(InsufficientStorage):
             await append(world.registers(2, 2_000_000), key_of(0), b"c")
+
+    async def refused(registers: Registers) -> None:
+        with contextlib.suppress(PreconditionFailed):
+            await registers.change(key_of(0), refuse)
 
     def refuse(body: bytes) -> Outcome:
         raise PreconditionFailed("it is there")
 
     def rounds() -> list[object]:
-        return [one for one in gc.get_objects() if isinstance(one, ReadRound | ShortWrite | WriteRound)]
+        return [one for one in gc.get_objects() if isinstance(one, ReadRound | ShortWrite | WriteRound | _Waiting)]
 
     gc.collect()
     gc.disable()
@@ -273,7 +280,7 @@ def test_first_tries_share_their_messages_and_those_that_lost_go_alone(monkeypat
         world = make_world("ABC", ["ABC"])
         keys = [key_of(0)._replace(name=b"%d" % number) for number in range(8)]
         ahead, behind = world.registers(1, wall_ms=1_001_000), world.registers(2)
-        monkeypatch.setattr("objstore.engine.registers.BACKOFF_S", 0)  # they try again in one turn
+        monkeypatch.setattr("objstore.engine.retries.PAUSE_S_MAX", 0)  # they try again in one turn
         for key in keys:
             await append(ahead, key, b"a")
         await asyncio.gather(*[append(behind, key, b"b") for key in keys])

@@ -30,6 +30,7 @@ def test_what_is_kept_is_not_fetched_and_parts_of_batches_are_not_kept(with_rig:
     async def case(rig: Rig) -> None:
         for _ in range(2):
             assert await rig.read(2 * BATCH + CELL * 2, 3 * BATCH) == [0.5, 2.5]
+            await asyncio.sleep(0)  # a fetch may be joined until the turn is over in which it has ended
         assert await rig.read(0, SEGMENT) == [1, 2, 4, 3]
         assert rig.reader.sources == {"cache": 2 * BATCH, "nodes": 17 * BATCH}
 

@@ -4,7 +4,7 @@ from objstore.model import limits
 from objstore.model.clock import Ballot
 from objstore.model.errors import GivenUp, PreconditionFailed
 from objstore.model.records import ABSENT, OpRecord, Register, Value, decode, encode
-from objstore.register.change import Outcome, apply, body_of
+from objstore.register.change import Outcome, OwnIds, apply, body_of
 
 
 def append(body: bytes) -> Outcome:
@@ -26,6 +26,18 @@ def test_pruned_operation_is_unknown() -> None:
         value = decision.value
     assert apply(value, append, b"0", Ballot(199, 1), 1).unknown
     assert not apply(value, append, b"new", Ballot(199, 1), 50).unknown
+
+
+def test_a_process_takes_out_the_records_of_its_own_ended_operations_and_no_others() -> None:
+    own, other = OwnIds(1), OwnIds(2)
+    ended, going_on, foreign, last = own.begin(), own.begin(), other.begin(), own.begin()
+    other.end(foreign)
+    value = Value(b"", encode(Register(b"", tuple(OpRecord(op, 1, b"") for op in (ended, going_on, foreign)))), b"")
+    own.end(ended)
+    new = apply(value, append, last, Ballot(2, 1), None, own=own).value
+    assert new is not None
+    register = decode(new.state, Register)
+    assert [record.op for record in register.ops] == [going_on, foreign, last] and register.ops_floor == 0
 
 
 def test_old_results_are_pruned_by_age() -> None:
