@@ -72,6 +72,7 @@ class Row(NamedTuple):
 ROWS = (
     Row("put", 4 * KIB, 16),
     Row("put", 4 * KIB, 64),
+    Row("replace", 4 * KIB, 16, 1),
     Row("get", 4 * KIB, 16, 2000),
     Row("head", 4 * KIB, 16, 2000),
     Row("get", 4 * KIB, 16, 4000, once=True),

@@ -12,7 +12,9 @@ from objstore.bench.model import Measured, Phase, Result
 STOLEN = 0.05  # more is worth a word
 CLIENT_BUSY = 0.85  # of a core and process: from here on the load itself may be the limit
 # What bounds large objects.
-_LIMITS = {"put": "md5 MB/s", "multipart": "md5 MB/s", "get": "loopback MB/s", "degraded": "loopback MB/s"}
+_LIMITS = dict.fromkeys(("put", "multipart", "replace"), "md5 MB/s") | dict.fromkeys(
+    ("get", "degraded"), "loopback MB/s"
+)
 _HEAD = (
     "op", "size", "conc", "op/s", "MiB/s", "p50", "p90", "p99", "p99.9", "max", "TTFB", "µs CPU/op", "MiB/CPU s",
     "errors",

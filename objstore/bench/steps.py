@@ -57,6 +57,8 @@ class Steps:
         for count in job.written:
             self._uppers.append(count + (self._uppers[-1] if self._uppers else 0))
         self._objects = sum(job.written)
+        if job.phase.operation == "replace" and job.phase.prepared:
+            self._objects = min(self._objects, job.phase.prepared)
         self._deleted = 0
         self._operation = "get" if job.phase.operation in READS else job.phase.operation
         self._digests: dict[str, bytes] = {}
@@ -114,7 +116,7 @@ class Steps:
         """A good answer: how many bytes of objects it moved."""
         if self._operation == "mixed":
             self._release(request)
-        if request.operation in WRITES:
+        if request.operation in WRITES or request.operation == "replace":
             return request.size
         if request.operation in _LISTED:
             self.keys += answer.body.count(_LISTED[request.operation])
@@ -144,7 +146,7 @@ class Steps:
         found = Request(b"", operation=operation, number=number, key=key)
         size = self.phase.size
         match operation:
-            case "put":
+            case "put" | "replace":
                 found.head, found.size = self._head("PUT", self._path(key), more=b"Content-Length: %d\r\n" % size), size
                 if size <= JOINED_BYTES_MAX:
                     found.head = b"".join((found.head, *self._content.pieces(key, size)))

@@ -99,7 +99,7 @@ def _add_load_flags(part: argparse.ArgumentParser) -> None:
     part.add_argument("--range", default="0", metavar="SIZE", help="of range reads (default: an eighth)")
     part.add_argument("--processes", type=int, default=2, metavar="N", help="that make the load (default: 2)")
     part.add_argument("--objects", type=int, default=0, metavar="N",
-                      help="that reads, lists and repair find at least (default: 256 MiB of them)")  # fmt: skip
+                      help="that a phase finds at least, or replaces (default: 256 MiB of them)")  # fmt: skip
     part.add_argument("--rate", type=float, default=0.0, metavar="N",
                       help="operations per second, begun when they are due, and measured from then (default: as many "
                       "as the connections can); of repair: GETs beside it (default: none)")  # fmt: skip

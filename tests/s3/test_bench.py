@@ -66,7 +66,7 @@ def test_every_operation_is_measured_and_nothing_is_left(engine: MemoryEngine, u
     async def run() -> list[Measured]:
         found = []
         async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
-            for name in ("put", "get", "range", "head", "missing", "list", "folders", "mixed", "delete"):
+            for name in ("put", "replace", "get", "range", "head", "missing", "list", "folders", "mixed", "delete"):
                 phase = msgspec.structs.replace(PHASE, operation=name)
                 happenings = [Happening(0.1, happen)] if name == "get" else []
                 found.append(await session.measure(phase, lambda *_: None, happenings))

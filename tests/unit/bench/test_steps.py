@@ -31,6 +31,14 @@ def test_reads_are_of_all_objects_of_all_processes() -> None:
     assert min(asked.values()) > 2000 / 8 / 2
 
 
+@pytest.mark.parametrize(("prepared", "keys"), [(1, 1), (0, 8), (99, 8)])
+def test_no_more_objects_are_replaced_than_were_asked_for_and_none_is_added(prepared: int, keys: int) -> None:
+    found = steps(operation="replace", prepared=prepared)
+    asked = [request for _ in range(300) if (request := found.next())]
+    assert len({request.key for request in asked}) == keys and found.written == 3
+    assert all(request.head.startswith(b"PUT ") and request.size == 20_000 for request in asked)
+
+
 @pytest.mark.parametrize("operation", ["degraded", "repair"])
 def test_degraded_ones_are_gets(operation: str) -> None:
     request = steps(operation=operation).next()
