@@ -64,6 +64,7 @@ async def client(engine: Engine, number: int, trips: dict[str, list[float]]) -> 
 @pytest.mark.parametrize("clients", [1, 7])
 def test_round_trips_are_as_documented(clients: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("objstore.engine.buckets.CACHE_S", 60.0)
+    monkeypatch.setattr("objstore.engine.reserving.CREATIONS", 1000)  # or ids that meet by chance would save a round
     trips: dict[str, list[float]] = defaultdict(list)
 
     async def main() -> None:
