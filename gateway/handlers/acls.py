@@ -11,21 +11,12 @@ from gateway.handlers.bodies import read_document
 from gateway.handlers.call import Call
 from gateway.handlers.responses import empty, xml
 from gateway.s3 import acls, answers
-from gateway.s3.errors import S3Error
+from gateway.s3.errors import Refusal, S3Error
 from gateway.s3.owners import OWNER
 from objstore.model import bucketconfig
 from objstore.model.bucketconfig import ownership_of
-from objstore.model.errors import Conflict
 from objstore.model.identity import BucketAcl, PublicAccessBlock
 from objstore.model.records import BucketState, ObjectVersion
-
-
-class _Refused(Conflict):
-    """Raised and caught here: the change function of the bucket or object decides it."""
-
-    def __init__(self, answer: S3Error) -> None:
-        super().__init__(answer.message)
-        self.answer = answer
 
 
 async def acl_for_write(call: Call) -> dict[str, str]:
@@ -63,10 +54,7 @@ async def put_bucket_acl(call: Call) -> web.StreamResponse:
             return bucket  # it is what everything has there
         return bucketconfig.with_(bucket, BucketAcl(text))
 
-    try:
-        await call.engine.configure_bucket(call.bucket, edit)
-    except _Refused as refused:
-        raise refused.answer from None
+    await call.engine.configure_bucket(call.bucket, edit)
     return empty()
 
 
@@ -78,17 +66,14 @@ async def put_object_acl(call: Call) -> web.StreamResponse:
 
     def edit(version: ObjectVersion) -> ObjectVersion:
         if not call.access.still_granted(call.bucket, call.key, version_id, version.headers.get(acls.STORED, "")):
-            raise _Refused(S3Error("AccessDenied"))
+            raise Refusal(S3Error("AccessDenied"))
         if not has_acls:
             return version
         headers = {name: value for name, value in version.headers.items() if name != acls.STORED}
         return msgspec.structs.replace(version, headers={**headers, acls.STORED: text} if text else headers)
 
-    try:
-        _check_bucket(call, bucket.config, text)
-        await call.engine.amend_object(call.bucket, call.key, version_id, edit)
-    except _Refused as refused:
-        raise refused.answer from None
+    _check_bucket(call, bucket.config, text)
+    await call.engine.amend_object(call.bucket, call.key, version_id, edit)
     return empty()
 
 
@@ -113,13 +98,13 @@ async def _given(call: Call, *, of_bucket: bool) -> str:
 
 
 def _check_bucket(call: Call, config: Mapping[str, bytes], text: str) -> None:
-    """_Refused: the list cannot be set in that bucket, or on it."""
+    """Refusal: the list cannot be set in that bucket, or on it."""
     if text and not ownership_of(config).has_acls:
-        raise _Refused(_not_supported(call))
+        raise Refusal(_not_supported(call))
     try:
         _check_block(config, text)
     except S3Error as error:
-        raise _Refused(error) from None
+        raise Refusal(error) from None
 
 
 def _check_block(config: Mapping[str, bytes], text: str) -> None:

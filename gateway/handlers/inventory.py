@@ -12,7 +12,7 @@ from gateway.handlers.call import Call
 from gateway.handlers.responses import empty, xml
 from gateway.s3 import inventory
 from gateway.s3.actions import of_object
-from gateway.s3.errors import S3Error
+from gateway.s3.errors import Refusal, S3Error
 from objstore.model import bucketconfig
 from objstore.model.encryption import BucketEncryption
 from objstore.model.errors import NoSuchBucket
@@ -27,7 +27,8 @@ async def put_configuration(call: Call) -> web.StreamResponse:
     def edit(bucket: BucketState) -> BucketState:
         after = _of(bucket).with_rule(rule)
         if len(after.rules) > RULES_MAX:
-            raise S3Error("TooManyConfigurations", f"A bucket has at most {RULES_MAX} inventory configurations.")
+            text = f"A bucket has at most {RULES_MAX} inventory configurations."
+            raise Refusal(S3Error("TooManyConfigurations", text))
         return bucketconfig.with_(bucket, after)
 
     await _known(call)

@@ -16,19 +16,15 @@ from gateway.s3.access_documents import (
     public_access_document,
     status_document,
 )
-from gateway.s3.errors import S3Error
+from gateway.s3.errors import Refusal, S3Error
 from objstore.model import bucketconfig
-from objstore.model.errors import Conflict
 from objstore.model.identity import BucketAcl, BucketOwnership, BucketPolicy, PublicAccessBlock
 from objstore.model.records import BucketState
 
-
-class _PublicPolicyBlocked(Conflict):
-    """Raised and caught here: the change function of the bucket decides it."""
-
-
-class _SharedByAcl(Conflict):
-    """Likewise: the ACL of the bucket must be taken back before it stops to count."""
+_BLOCKED = (
+    "PutBucketPolicy is not allowed here because public policies are prevented by the BlockPublicPolicy setting of the "
+    "public access block of the bucket."
+)
 
 
 async def get_policy(call: Call) -> web.StreamResponse:
@@ -43,14 +39,10 @@ async def put_policy(call: Call) -> web.StreamResponse:
     def edit(bucket: BucketState) -> BucketState:
         block = bucketconfig.get(bucket.config, PublicAccessBlock)
         if is_public and block is not None and block.block_policy:
-            raise _PublicPolicyBlocked
+            raise Refusal(S3Error("AccessDenied", _BLOCKED))
         return bucketconfig.with_(bucket, BucketPolicy(raw))
 
-    try:
-        await call.engine.configure_bucket(call.bucket, edit)
-    except _PublicPolicyBlocked:
-        text = "public policies are prevented by the BlockPublicPolicy setting of the public access block of the bucket"
-        raise S3Error("AccessDenied", f"PutBucketPolicy is not allowed here because {text}.") from None
+    await call.engine.configure_bucket(call.bucket, edit)
     return empty(204)
 
 
@@ -90,13 +82,10 @@ async def put_ownership(call: Call) -> web.StreamResponse:
     def edit(bucket: BucketState) -> BucketState:
         acl = bucketconfig.get(bucket.config, BucketAcl)
         if acl is not None and acls.is_shared(acl.grants) and not wanted.has_acls:
-            raise _SharedByAcl
+            raise Refusal(S3Error("InvalidBucketAclWithObjectOwnership"))  # it must be taken back first
         return bucketconfig.with_(bucket, wanted)
 
-    try:
-        await call.engine.configure_bucket(call.bucket, edit)
-    except _SharedByAcl:
-        raise S3Error("InvalidBucketAclWithObjectOwnership") from None
+    await call.engine.configure_bucket(call.bucket, edit)
     return empty()
 
 

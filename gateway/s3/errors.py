@@ -150,6 +150,15 @@ class S3Error(Exception):
         super().__init__(self.message)
 
 
+class Refusal(model.Conflict):
+    """How a change function raises an S3Error. Only a NotFound or a Conflict is held back until the state that it
+    judged is known to be chosen; anything else might tell of a write that never takes effect."""
+
+    def __init__(self, answer: S3Error) -> None:
+        super().__init__(answer.message)
+        self.answer = answer
+
+
 _FROM_MODEL: Mapping[type[model.ObjstoreError], str] = {
     model.ObjstoreError: "InternalError",
     model.InvalidRequest: "InvalidRequest",
@@ -189,6 +198,8 @@ _FROM_MODEL: Mapping[type[model.ObjstoreError], str] = {
 
 def from_model(error: model.ObjstoreError) -> S3Error:
     """The S3 form of an error of the engine. A 500 keeps its reason to the log: it names disks and nodes."""
+    if isinstance(error, Refusal):
+        return error.answer
     code = next(filter(None, map(_FROM_MODEL.get, type(error).__mro__)))
     if isinstance(error, model.WrongMD5):  # AWS: the one in hex, the other in base64
         calculated = base64.b64encode(error.calculated).decode()

@@ -13,6 +13,7 @@ import random
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import cast
 
+from gateway.s3.errors import S3Error
 from objstore.adapters.clock import SystemClock
 from objstore.engine.admission import Admission
 from objstore.engine.engine import Operations
@@ -93,7 +94,10 @@ class MemoryRegisters:
         self._ballots.observe(Ballot(born or 0, 0))
         old = self.values.get(key, ABSENT)
         ballot = self._ballots.next(self._clock.wall_ms())
-        decision = apply(old, change, op or os.urandom(16), ballot, None, born)
+        try:
+            decision = apply(old, change, op or os.urandom(16), ballot, None, born)
+        except S3Error as error:
+            raise AssertionError("a cluster would tell this of a value that may not be chosen: use Refusal") from error
         self.ended_at = self._clock.monotonic()
         if decision.error is not None:
             raise decision.error

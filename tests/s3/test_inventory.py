@@ -23,7 +23,7 @@ from objstore.inventory.worker import InventoryWorker
 from objstore.model import bucketconfig
 from objstore.model.encryption import BucketEncryption
 from objstore.model.errors import QuorumLost
-from objstore.model.inventory import DAY_MS, Written, decode_written
+from objstore.model.inventory import DAY_MS, RULES_MAX, Written, decode_written
 from tests.s3.conftest import Endpoint, make_client
 from tests.s3.errors import error_code
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway
@@ -160,6 +160,13 @@ def test_what_cannot_be_is_refused(stand: Stand, changes: dict[str, Any], code: 
     about = configuration(**changes)
     call = stand.s3.put_bucket_inventory_configuration
     assert error_code(call, Bucket="source", Id=about["Id"], InventoryConfiguration=about) == code
+
+
+def test_a_bucket_with_all_the_configurations_that_it_can_have_takes_only_changes_of_these(stand: Stand) -> None:
+    for number in range(RULES_MAX):
+        put(stand, Id=f"rule-{number}")
+    assert error_code(put, stand=stand, Id="another") == "TooManyConfigurations"
+    put(stand, Id="rule-0", IsEnabled=False)
 
 
 def test_reports_that_would_lie_in_plain_where_all_is_encrypted_are_refused(stand: Stand) -> None:
