@@ -205,7 +205,7 @@ def _reasons(
     reasons += _gateway_reasons(gateways, local=seen.local)
     reasons += _link_reasons((*seen.gateways, *seen.repairers), nodes)
     if cluster_map.next is not None:
-        progress = figures.percent(cluster_map.synced_count, cluster_map.partitions)
+        progress = figures.percent(*cluster_map.how_far)
         reasons.append(Reason("METADATA_SYNC", f"metadata move to layout {cluster_map.next.epoch}: {progress}"))
     reasons += machine_reasons(seen.nodes, (*seen.gateways, *seen.repairers), seen.clocks)
     reasons += _notify_reasons(seen.survey, seen.at_ms)

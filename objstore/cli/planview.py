@@ -91,7 +91,7 @@ def report(seen: Outlook, judged: Judged | None, rate: Rate | None) -> PlanRepor
 def under_way(seen: Outlook) -> str:
     """Of a layout change that has begun, or of what is still to be moved after it; "" when all is done."""
     if seen.map.next is not None:
-        synced = figures.percent(seen.map.synced_count, seen.map.partitions)
+        synced = figures.percent(*seen.map.how_far)
         return f"metadata moves to layout {seen.map.next.epoch}: {synced}"
     if seen.survey is None or seen.survey.epoch != seen.map.newest.epoch:
         return ""

@@ -110,6 +110,8 @@ class ClusterMap(msgspec.Struct, frozen=True):
     plan: str = ""  # id of the last plan of an operator that was carried out (model/plan.py)
     leaving: tuple[NodeId, ...] = ()  # members that are none any more once `next` holds
     waiting: bytes = b""  # as `synced`: still with the old owners alone, until its turn; safe to ignore
+    to_move: int = 0  # registers of the partitions that change owners with `next`, as counted when it began; for people
+    moved: int = 0  # ... and of those that are synced
     format: int = 1  # of the map, and of all that the processes of the cluster tell each other and keep
 
     @property
@@ -127,6 +129,18 @@ class ClusterMap(msgspec.Struct, frozen=True):
         return int.from_bytes(self.synced, "big").bit_count()
 
     @property
+    def how_far(self) -> tuple[int, int]:
+        """Work that is done and all work, of the change to `next`. Most partitions are empty, so registers count; and
+        each partition as one more, so that it is all only at the end, also where nobody has counted."""
+        return self.moved + self.synced_count, self.to_move + self.partitions
+
+    def marked(self, synced: Collection[int], waiting: Collection[int], moved: int = 0) -> ClusterMap:
+        """With these partitions synced too, which have `moved` registers, and only those waiting."""
+        none = bytes(-(-self.partitions // 8))
+        done, later = _with_bits(self.synced or none, synced), _with_bits(none, waiting) if waiting else b""
+        return msgspec.structs.replace(self, synced=done, waiting=later, moved=min(self.moved + moved, self.to_move))
+
+    @property
     def newest(self) -> View:
         return self.next or self.current
 
@@ -142,6 +156,13 @@ class ClusterMap(msgspec.Struct, frozen=True):
 
 def _has_bit(bits: bytes, partition: int) -> bool:
     return bool(bits) and bool(bits[partition >> 3] >> (partition & 7) & 1)
+
+
+def _with_bits(before: bytes, partitions: Collection[int]) -> bytes:
+    bits = bytearray(before)
+    for partition in partitions:
+        bits[partition >> 3] |= 1 << (partition & 7)
+    return bytes(bits)
 
 
 class NodeLease(msgspec.Struct, frozen=True):

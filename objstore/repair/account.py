@@ -162,7 +162,7 @@ class Account:
             retrying=len(failures),
             failed=sum(failure.attempts >= FAILED_AFTER for failure in failures),
             last_error=failures[-1].error if failures else "",
-            moving=how_far(cluster_map),
+            moving=_moving(cluster_map),
             moving_held_up=held_up,
             silent=[cluster_map.names_of([node]) for node in silent],
             rebuild_in_s=min(silent.values(), default=None),
@@ -190,9 +190,9 @@ class Account:
         ]
 
 
-def how_far(cluster_map: ClusterMap) -> str:
-    """Of a layout change that is under way, or ""."""
+def _moving(cluster_map: ClusterMap) -> str:
+    """How far a layout change is that is under way, or ""."""
     if cluster_map.next is None:
         return ""
-    synced = f"{cluster_map.synced_count} of {cluster_map.partitions} partitions"
-    return f"{METADATA_MOVE} {cluster_map.next.epoch}: {synced}"
+    counts = f": {cluster_map.moved:,} of {cluster_map.to_move:,} records" if cluster_map.to_move else ""
+    return f"{METADATA_MOVE} {cluster_map.next.epoch}{counts}"

@@ -96,7 +96,7 @@ class Transition:
         self._coordinator = coordinator
         self._settle = settle
         self._last: Topology | None = None
-        self._sizes: dict[int, int] = {}  # of partitions that wait
+        self._sizes: dict[int, int] = {}  # of partitions, from before their turn
 
     def _topology_of(self, cluster_map: ClusterMap) -> Topology:
         self._last = Topology(cluster_map, self._last)
@@ -153,7 +153,8 @@ class Transition:
         same = [p for p in range(planned.partitions) if _same_owners(topology, p)]
         up = set(filter(self._calls.is_up, topology.node_ids))
         waiting = await self._behind_next_wave(topology, set(range(planned.partitions)).difference(same), up)
-        return await self._put(start, _marked(planned, same, waiting))
+        counted = msgspec.structs.replace(planned, to_move=sum(self._sizes.values()), moved=0)
+        return await self._put(start, counted.marked(same, waiting))
 
     async def replace(self, start: Versioned, old: NodeId, new: Node) -> Step:
         """Publish a layout in which `new`, not a member yet, has every slot of `old`; `old` leaves when it holds."""
@@ -236,14 +237,15 @@ class Transition:
             await in_parallel(WIDTH, batches.pop(0), sync)
             if synced:
                 break
+        moved = sum([self._sizes.get(p, sizes.get(p, 0)) for p in synced])  # as they were counted in `to_move`
         if batches:
-            return await self._put(now, _marked(now.map, synced, waiting))
+            return await self._put(now, now.map.marked(synced, waiting, moved))
         why = next(iter(reasons), "")
         up = set(filter(self._calls.is_up, topology.node_ids))  # anew: the syncs may have taken long
         behind = await self._behind_next_wave(topology, waiting, up)  # those that are stuck hold up no others
         if not synced and behind == waiting:
             return Step(now, why or _why_stuck(topology, min(waiting), up))
-        step = await self._put(now, _marked(now.map, synced, behind))
+        step = await self._put(now, now.map.marked(synced, behind, moved))
         return Step(step.now, step.held_up or why)
 
     async def _behind_next_wave(self, topology: Topology, waiting: set[int], up: Collection[NodeId]) -> set[int]:
@@ -262,7 +264,7 @@ class Transition:
         assert not set(now.map.leaving) & set(view.layout.nodes)
         members = tuple(node for node in now.map.nodes if node.id not in now.map.leaving)
         done = msgspec.structs.replace(now.map, nodes=members, current=view, next=None, synced=b"", leaving=())
-        return await self._put(now, done)
+        return await self._put(now, msgspec.structs.replace(done, to_move=0, moved=0))
 
     async def forget(self, cluster_map: ClusterMap) -> bool:
         """Former owners shed some of what they still hold; only where the map has no `next`. True: there is more."""
@@ -465,20 +467,6 @@ def _same_owners(topology: Topology, partition: int) -> bool:
     assert topology.map.next is not None
     old = topology.meta_owners(partition, topology.map.current)
     return sorted(old) == sorted(topology.meta_owners(partition, topology.map.next))
-
-
-def _marked(cluster_map: ClusterMap, synced: Collection[int], waiting: Collection[int]) -> ClusterMap:
-    """With these synced too, and only those waiting."""
-    none = bytes(-(-cluster_map.partitions // 8))
-    done, later = _with_bits(cluster_map.synced or none, synced), _with_bits(none, waiting) if waiting else b""
-    return msgspec.structs.replace(cluster_map, synced=done, waiting=later)
-
-
-def _with_bits(before: bytes, partitions: Collection[int]) -> bytes:
-    bits = bytearray(before)
-    for partition in partitions:
-        bits[partition >> 3] |= 1 << (partition & 7)
-    return bytes(bits)
 
 
 def _need_majority(topology: Topology, which: str, owners: Sequence[NodeId], nodes: Collection[NodeId]) -> None:

@@ -155,7 +155,7 @@ def test_repair_that_gets_something_done_is_not_stalled() -> None:
         {"started_ms": NOW - snapshot.STALLED_MS},
         {"state": "waiting"},
         {"done": 5},
-        {"reason": f"{METADATA_MOVE} 3: 1010 of 1024 partitions"},
+        {"reason": f"{METADATA_MOVE} 3: 250,000 of 630,000 records"},
     ):
         assert "REPAIR_STALLED" not in codes(build(with_survey(repair=msgspec.structs.replace(BUSY, **more)))), more
 

@@ -434,3 +434,14 @@ def test_how_full_a_node_is_stands_beside_what_it_uses() -> None:
     lines = text.render(build(HEALTHY)).splitlines()
     row = next(line for line in lines if line.split()[:1] == ["n1"])
     assert "100 B" in row and row.split("100 B")[1].split()[0] == "10%"
+
+
+@pytest.mark.parametrize(
+    ("synced", "moved", "to_move", "shown"),
+    [(1008, 0, 10**6, "1%"), (1012, 250_000, 10**6, "25%"), (1023, 10**6, 10**6, "99%"), (512, 0, 0, "50%")],
+)
+def test_a_move_of_metadata_is_as_far_as_its_registers(synced: int, moved: int, to_move: int, shown: str) -> None:
+    """Of 1,024 partitions a bucket fills 16."""
+    bits = ((1 << synced) - 1).to_bytes(128, "little")
+    seen = with_map(next=View(2, LAYOUT), partition_bits=10, synced=bits, moved=moved, to_move=to_move)
+    assert f"metadata move to layout 2: {shown}" in [reason.text for reason in build(seen).reasons]

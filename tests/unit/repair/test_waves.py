@@ -41,6 +41,24 @@ def test_a_wave_has_the_smallest_that_fit_and_two_at_least(
     assert next_wave(dict(enumerate(sizes))) == wave
 
 
+@pytest.mark.parametrize("is_one_leader", [True, False])
+def test_the_map_counts_the_registers_that_have_moved(is_one_leader: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fencing, "WAVE_MIN", 1)
+
+    async def main() -> None:
+        world = make_world("ABCDEF", ["ABC"])
+        stored, leader = await fill(world, 40), world.transition(2)
+        now = (await leader.begin(world.coordinator.now(), layout_of("ABCDEF", ["ABC", "DEF", "ABD", "ABE"]), ())).now
+        moving = [p for p in map(Topology(now.map).partition_of_register, map(key_of, stored)) if p]
+        assert 0 < len(moving) < len(stored)
+        while now.map.next is not None:
+            assert (now.map.moved, now.map.to_move) == (sum(map(now.map.is_synced, moving)), len(moving))
+            now = (await (leader if is_one_leader else world.transition(3)).advance(now)).now
+        assert (now.map.moved, now.map.to_move) == (0, 0)
+
+    run(main, 1)
+
+
 def test_what_waits_needs_no_newcomer_and_what_is_written_there_moves_later() -> None:
     async def main() -> None:
         world = make_world("ABCDEF", ["ABC"])
