@@ -98,10 +98,10 @@ def under_way(seen: Outlook) -> str:
     repair = seen.survey.repair
     if repair.state == "idle":
         return ""
-    done = f"{figures.percent(*work_of(repair))} of {figures.plural(repair.total, 'object')}"
+    done = f": {figures.percent(*work_of(repair))} of {figures.plural(repair.total, 'object')}" if repair.total else ""
     rate = f", {figures.size(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
     left = f", {figures.duration(repair.eta_s)} left" if repair.eta_s is not None else ""
-    return f"{repair.kind} {repair.state}: {done}{rate}{left}" + (f" ({repair.reason})" if repair.reason else "")
+    return f"{repair.kind} {repair.state}{done}{rate}{left}" + (f" ({repair.reason})" if repair.reason else "")
 
 
 def render(seen: Outlook, judged: Judged | None, rate: Rate | None) -> str:
