@@ -6,6 +6,9 @@ the journal happened later; a row that points gets its new spot in the same comm
 file only the highest tag of each partition is carried on, and its floor as it is now: a drop or a forget kills what
 lies before it, and nothing older than the oldest file is left.
 
+Writers of the node wait for each step, and replicas are due at much the same time. So beside clients it rests between
+its steps, and a majority is mostly free; but only while it is well ahead of what they write, and there is room.
+
 A journal that has lost records (`Journal.incomplete`) is written again from the rows instead, whole. The tags under
 which values were accepted are not in the rows; there the fence stands for them. Data that rows point to come from the
 old files: if some of these are lost, so is the acceptor (`Journal.value_at`). On a full node there is no room for two
@@ -40,6 +43,12 @@ STEP_BYTES = MIB  # moved by one entry
 LOOK_BYTES = 8 * MIB  # looked at for it, of a file
 LOOK_ROWS = 16_384  # ... or of the index
 PAUSE_S = 2.0
+REST_TIMES = 7  # as long as a step has taken,
+REST_S_MAX = 2.0  # ... unless that met a machine which stood still
+NAP_S = 0.05  # of a rest, between two looks at the journal
+LEAST_S = 0.001  # is no rest: a timer need not move the clock by so little
+CALLED_S = 2.0  # for so long a call means clients
+AHEAD_TIMES = 4  # bytes are passed for each that others write: so rests let the journal grow by a quarter at most
 
 _Moved = list[tuple[Value, bytes]]
 
@@ -56,6 +65,8 @@ class _Move:
 
     number: int
     is_whole: bool  # else only values that are pointed to
+    own_bytes: int  # what the journal would have if nobody else had written since
+    passed_bytes: int = 0  # of the file
     tags: dict[int, int] = field(default_factory=dict)  # of every partition that it speaks of
     damage: Damage = field(default_factory=Damage)
     pieces: Iterator[_Moved] = field(init=False)
@@ -81,7 +92,8 @@ class _Rewrite:
 
 
 class Compactor:
-    """`live_bytes`: of what still counts in the journal. `is_full`: whether there is little room on the node."""
+    """`live_bytes`: of what still counts in the journal. `is_full`: whether there is little room on the node.
+    `calls`: of clients, so far."""
 
     def __init__(
         self,
@@ -90,12 +102,15 @@ class Compactor:
         commits: GroupCommit,
         live_bytes: Callable[[], int],
         is_full: Callable[[], bool],
+        calls: Callable[[], int],
     ) -> None:
         self._kv = kv
         self._journal = journal
         self._commits = commits
         self._live_bytes = live_bytes
         self._is_full = is_full
+        self._calls = calls
+        self._calls_seen, self._called_at = 0, float("-inf")
         self._move: _Move | None = None
         self._rewrite: _Rewrite | None = None
         self._is_tidy = True  # files that count no more are gone, and so is the one that shows a gap
@@ -132,6 +147,7 @@ class Compactor:
                     await self._compact()
             except (OSError, ObjstoreError) as error:
                 logger.warning("The record journal cannot be compacted now: %s", error)
+            self._has_clients()  # so that calls of long ago do not pass for new ones
             await pause_until(self._stopping, PAUSE_S)
 
     async def _compact(self) -> None:
@@ -163,33 +179,50 @@ class Compactor:
             if journal.first == journal.number:
                 journal.close_file()
             await self._commits.flush()  # a batch may be on its way into the file, and rows of it may wait
-            move = self._move = _Move(journal.first, is_whole)
+            move = self._move = _Move(journal.first, is_whole, journal.size_bytes)
             move.pieces = self._pieces(move, journal.walk(move.number, move.damage))
-        while await self._next_piece(move):
-            await self._commits.submit(plan=partial(self._plan_move, move))
-            move.piece = []
+        now = asyncio.get_running_loop().time
+        began = now()
+        while move.piece or await self._next_piece(move):
+            if move.piece:
+                await self._commits.submit(plan=partial(self._plan_move, move))
+                move.own_bytes += sum([len(record) for _, record in move.piece])
+                move.piece = []
+            until = now() + min(REST_TIMES * (now() - began), REST_S_MAX)
+            while (left_s := until - now()) > LEAST_S and self._may_rest(move):
+                await pause_until(self._stopping, min(NAP_S, left_s))
             if self._stopping.is_set():
                 return None
+            began = now()
         return move
 
     async def _next_piece(self, move: _Move) -> bool:
-        loop = asyncio.get_running_loop()
-        while not move.piece:
-            try:
-                piece = await loop.run_in_executor(None, next, move.pieces, None)
-            except OSError:
-                self._move = None  # the walk is over; begin again
-                raise
-            if piece is None:
-                return False
-            move.piece = piece
-        return True
+        """False: the file has no more. A piece may be empty."""
+        try:
+            piece = await asyncio.get_running_loop().run_in_executor(None, next, move.pieces, None)
+        except OSError:
+            self._move = None  # the walk is over; begin again
+            raise
+        move.piece = piece or []
+        return piece is not None
+
+    def _may_rest(self, move: _Move) -> bool:
+        is_ahead = move.passed_bytes > AHEAD_TIMES * (self._journal.size_bytes - move.own_bytes)
+        is_urgent = self._stopping.is_set() or self._journal.incomplete or self._is_full()
+        return self._has_clients() and is_ahead and not is_urgent
+
+    def _has_clients(self) -> bool:
+        now = asyncio.get_running_loop().time()
+        if (calls := self._calls()) != self._calls_seen:
+            self._calls_seen, self._called_at = calls, now
+        return now - self._called_at < CALLED_S
 
     def _pieces(self, move: _Move, records: Iterator[Found]) -> Iterator[_Moved]:
         """Blocking. The values of the file that were still in the rows when they were looked at."""
         piece: _Moved = []
         moved = looked = 0
         for found in records:
+            move.passed_bytes += len(found.record)
             try:
                 record = form.decode(found.record)
             except Corrupt:

@@ -88,10 +88,15 @@ def recover(
     lost.recover()
     registers.recover()
     fragments.recover()
+    demand = Demand()
     compactor = Compactor(
-        kv, records, commits, lambda: registers.live_bytes, lambda: is_at_least(space.level(), "full")
+        kv,
+        records,
+        commits,
+        lambda: registers.live_bytes,
+        lambda: is_at_least(space.level(), "full"),
+        lambda: demand.calls,
     )
     return Parts(
-        found.node_id, kv, volumes, records, space, commits, registers, lists, fragments, reads, lost, compactor,
-        Demand(),
-    )  # fmt: skip
+        found.node_id, kv, volumes, records, space, commits, registers, lists, fragments, reads, lost, compactor, demand
+    )

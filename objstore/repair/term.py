@@ -220,7 +220,9 @@ class Term:
         self._held_up = ""
         if not now.map.recovering and self._clock.monotonic() - self._forgot_at >= FORGET_S:
             self._forgot_at = self._clock.monotonic()
-            if await self._transition.forget(now.map):
+            with meanwhile(self._keep_observing()):
+                has_more = await self._transition.forget(now.map)
+            if has_more:
                 self._forgot_at, seen = float("-inf"), None  # the next step soon, but clients have a turn between
             await release_journals(self._office.peers, now.map, leases)
         if seen is not None and plan is None and all(one.status is Status.UP for one in self._health.values()):

@@ -67,6 +67,7 @@ WIDTH = 16  # partitions synced at a time
 BATCH = 128  # partitions per change of the map,
 LARGE_BATCH = 2  # ... or large ones: each takes memory, and so long that a leader should not lose many
 DROP_TIMEOUT_S = 30.0
+SHEDDING_ONE_OF = 32  # nodes at a time: its writers wait for each step, and clients need a majority that is free
 
 _ZERO = bytes(16)
 
@@ -277,7 +278,7 @@ class Transition:
             foreign = [partition for partition, some in enumerate(owners) if node not in some]
             left.append(await shed(self._calls, node, foreign, 2 * view.epoch))
 
-        await in_parallel(WIDTH, topology.node_ids, one)
+        await in_parallel(1 + len(topology.node_ids) // SHEDDING_ONE_OF, topology.node_ids, one)
         return any(left)
 
     # --- sync of one partition ---

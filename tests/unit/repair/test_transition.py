@@ -431,3 +431,19 @@ def test_concurrent_writers_lose_nothing_while_layouts_change(seed: int) -> None
             assert all(sorted(one, key=lambda w: int(w.split(b".")[1])) == one for one in mine)
 
     run(main, seed)
+
+
+def test_former_owners_shed_one_after_the_other() -> None:
+    """All at once they would keep the majorities of their other partitions waiting."""
+
+    async def main() -> None:
+        world, now = make_world("ABCDEF", ["ABC"]), asyncio.get_running_loop().time
+        await fill(world)
+        assert await world.change_layout(2, layout_of("ABCDEF", ["DEF"])) == ""
+        asked_at: list[float] = []
+        world.acceptors.before_call = lambda node, request: asked_at.append(now())
+        world.acceptors.silent = set(world.acceptors.names)
+        await world.transition(2).forget(world.coordinator.now().map)
+        assert len(set(asked_at)) == len(asked_at) == 6
+
+    run(main, 1)
