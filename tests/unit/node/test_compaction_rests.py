@@ -89,7 +89,10 @@ def test_it_keeps_up_with_writers_however_long_it_may_rest(monkeypatch: pytest.M
     run(main, 1)
 
 
-def test_a_node_that_ends_does_not_wait_for_the_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_neither_damage_nor_the_end_of_the_node_waits_for_a_rest(
+    is_damaged: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(compaction, "REST_TIMES", 10_000)
 
     async def main() -> None:
@@ -97,8 +100,12 @@ def test_a_node_that_ends_does_not_wait_for_the_rest(monkeypatch: pytest.MonkeyP
         node = await bloated(rig)
         await ask(node, RegRead(0, 2, key(b"0")))
         await asyncio.sleep(0.2)
-        began = now()
         assert rig.journal.first == 1
+        if is_damaged:
+            await node._compactor.distrust()
+            await asyncio.sleep(0.5)
+            assert not rig.journal.incomplete
+        began = now()
         await node.close()
         assert now() - began < 2 * compaction.NAP_S
 
