@@ -34,7 +34,7 @@ def workers_of_this_machine() -> int:
 
 def cache_of_each(cache: int, workers: int) -> tuple[int, int]:
     """Bytes that each worker may keep: of data, and of each of registers, lists and answers. The second grows more
-    slowly, as it is never given back, and the death of a node has all registers looked through."""
+    slowly, as it is never given back."""
     cache = min(cache, memory_bytes() // 8)
     return cache // workers, max(min(cache, GIB) // 4, cache // 16) // workers
 

@@ -7,6 +7,9 @@ read would have found there.
 
 Marks go up while a process lives. The next one, which may have lost what was not durable yet, begins elsewhere: so that
 no answer of the one is taken for the other's, the upper bits of a mark say whose it is.
+
+Where an acceptor is lost track of, all that rests on it is *void* at once and for good. It is dropped little by little:
+to look through all copies takes tenths of a second, in which the gateway would answer nobody.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ LIFE_BITS: Final = 38  # random ones, above
 COUNT_BITS: Final = 24  # of changes; what is carried into the life makes copies useless, not wrong
 BYTES_MAX: Final = 64 * MIB
 GUEST_SHARE: Final = 4  # beyond one part in so many, guests take the place of each other
+SWEPT: Final = 16  # copies that may be void are looked at for each one that is kept
 _OBJECTS_BYTES: Final = 700  # what Python needs for a copy besides the bytes in it
 
 
@@ -43,6 +47,7 @@ class Copy(msgspec.Struct, frozen=True, gc=False):
     marks: Mapping[NodeId, int]  # theirs; of more until it rests on the best
     weight: int
     is_written: bool  # by this process; else it was read
+    losses: int  # `Copies._losses` when it was kept
 
     @property
     def value(self) -> Value:
@@ -60,10 +65,25 @@ class Copies:
         self._guests: OrderedDict[bytes, int] = OrderedDict()  # the weights of some of these, in the same order
         self._guest_bytes = 0
         self._heard: dict[NodeId, int] = {}  # up to which mark: no copy has changed there before it, but for those gone
+        self._losses = 0  # how often an acceptor was lost track of
+        self._lost: dict[NodeId, int] = {}  # that count, when each last was
+        self._swept = 0  # that count, when the last sweep began
+        self._unswept: list[bytes] = []  # the keys that it has still to look at
 
     def find(self, key: bytes, tag: int) -> Copy | None:
         copy = self._copies.get(key)
-        return copy if copy is not None and copy.tag == tag else None
+        if copy is None or copy.tag != tag:
+            return None
+        return copy if copy.losses == self._losses else self._unless_void(key)
+
+    def _unless_void(self, key: bytes) -> Copy | None:
+        copy = self._copies.get(key)
+        if copy is not None and copy.losses != self._losses:
+            for node in copy.marks:
+                if self._lost.get(node, 0) > copy.losses:
+                    self.drop(key)
+                    return None
+        return copy
 
     def to_ask(self, key: bytes, copy: Copy, boards: Mapping[NodeId, memoryview]) -> Mapping[NodeId, int]:
         """The acceptors of a copy that was found just now, but for those whose boards vouch for it (INV-29)."""
@@ -89,7 +109,9 @@ class Copies:
         """`value` was reported, or accepted, by all in `marks`, who are a majority; 0: by one who did not say when.
         `best`: a majority that would rather be asked for changes, as soon as all of them have the value.
         `is_ahead`: it is about to be wanted, so it gets in where others would not: as a *guest*."""
-        if (old := self._copies.get(key)) is not None:
+        if self._unswept or self._swept != self._losses:
+            self._sweep()
+        if key in self._copies and (old := self._unless_void(key)) is not None:
             if not is_written and old.tag == tag and old.value == value and old.marks.keys() == marks.keys():
                 return  # else all who wait for that one would read anew, and each replace it under the next
             self.drop(key)
@@ -105,10 +127,17 @@ class Copies:
                 return
             self._guests[key] = weight
             self._guest_bytes += weight
-        self._copies[key] = Copy(tag, *value, tuple(marks), marks, weight, is_written)
+        self._copies[key] = Copy(tag, *value, tuple(marks), marks, weight, is_written, self._losses)
         self._bytes += weight
         while self._bytes > self._bytes_max:
             self.drop(next(iter(self._guests if self._guest_bytes * GUEST_SHARE > self._bytes_max else self._copies)))
+
+    def _sweep(self) -> None:
+        if not self._unswept:  # the keys as a plain dict has them: in their own order each would be looked up
+            self._swept, self._unswept = self._losses, list(dict.keys(self._copies))
+        for key in self._unswept[-SWEPT:]:
+            self._unless_void(key)
+        del self._unswept[-SWEPT:]
 
     def _admits(self, is_written: bool) -> bool:
         """In place of the oldest. What was written is only a guess at what will be read, and gives way to that."""
@@ -120,7 +149,7 @@ class Copies:
         """One more has accepted what `keep` got with these very `marks`, or is about to get."""
         if not mark or node not in best:
             return
-        copy = self._copies.get(key)
+        copy = self._unless_void(key)
         if copy is None or copy.marks is not marks:
             marks[node] = mark
         elif self._follows(node, mark):
@@ -180,10 +209,9 @@ class Copies:
         self._heard[node] = mark
 
     def forget(self, node: NodeId) -> None:
-        """Drop what rests on it: it does not say any more what it has changed."""
+        """What rests on it is void: it does not say any more what it has changed."""
         if self._heard.pop(node, None) is not None:  # else nothing does
-            for key in [key for key, copy in self._copies.items() if node in copy.marks]:
-                self.drop(key)
+            self._losses = self._lost[node] = self._losses + 1
 
 
 def _resting(marks: dict[NodeId, int], best: tuple[NodeId, ...]) -> dict[NodeId, int]:

@@ -291,6 +291,14 @@ CANARIES = (
         limit=1,
     ),
     Canary(
+        "void copy",
+        COPIES,
+        (Edit("if self._lost.get(node, 0) > copy.losses:", "if node not in self._heard:"),),
+        "pytest tests/unit/register/test_copies.py",
+        "INV-26: a copy counts again once the acceptor that was lost track of is followed anew",
+        limit=1,
+    ),
+    Canary(
         "late answer about copies",
         COPIES,
         (Edit(" or since > heard or ", " or "),),

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
 from objstore.node.changed import KEPT, Changed
-from objstore.register.copies import COUNT_BITS, Copies
+from objstore.register.copies import COUNT_BITS, SWEPT, Copies
 from objstore.wire.messages import RegChanged
 
 A, B, C = map(NodeId, "ABC")
@@ -199,6 +200,38 @@ def test_what_is_read_ahead_always_gets_in_and_leaves_room_for_others() -> None:
     assert sum(bool(copies.find(key, TAG)) for key in read + ahead) < 120
 
 
+def test_what_rested_on_a_lost_acceptor_stays_void_when_he_is_followed_again() -> None:
+    copies, a, b, c = Copies(), Changed(1), Changed(2), Changed(3)
+    marks = {A: a.mark, B: b.mark}
+    copies.keep(b"before", TAG, VALUE, {B: b.mark})
+    copies.keep(KEY, TAG, VALUE, marks, (B, C))
+    copies.forget(A)
+    copies.add(KEY, marks, C, c.mark, (B, C))
+    assert copies.find(KEY, TAG) is None and copies.find(b"before", TAG)
+
+
+def test_a_void_copy_is_replaced_by_the_same_read_anew() -> None:
+    copies, a = Copies(), Changed(1)
+    for key in (KEY, *(b"%d" % number for number in range(4 * SWEPT))):
+        copies.keep(key, TAG, VALUE, {A: a.mark})
+    copies.forget(A)
+    copies.keep(KEY, TAG, VALUE, {A: a.mark})
+    assert vouched(copies, (A, a)) == VALUE and copies.find(b"0", TAG) is None
+
+
+def test_void_copies_give_their_room_back_a_few_at_a_time() -> None:
+    copies, a, b, value = Copies(bytes_max=1_750_000), Changed(1), Changed(2), VALUE._replace(data=bytes(1000))
+    for number in range(1000):
+        copies.keep(b"%04d" % number, TAG, value, {A: a.mark} if number % 2 else {B: b.mark})
+    with patch.object(copies, "drop", wraps=copies.drop) as drop:
+        copies.forget(A)
+        for number in range(1000, 1500):
+            copies.keep(b"%04d" % number, TAG, value, {B: b.mark})
+            assert drop.call_count <= SWEPT
+            drop.reset_mock()
+    assert all(copies.find(b"%04d" % number, TAG) for number in (*range(0, 1000, 2), *range(1000, 1500)))
+
+
 def test_at_every_moment_copies_are_what_the_acceptors_hold() -> None:
     """Three acceptors of one register that change it at any time, answers that wait as long as they like."""
     for seed in range(300):
@@ -209,7 +242,7 @@ def test_at_every_moment_copies_are_what_the_acceptors_hold() -> None:
         answers: list[tuple[NodeId, int, RegChanged]] = []
         for _ in range(200):
             node = random.choice((A, B, C))
-            match random.randrange(6):
+            match random.randrange(7):
                 case 0:
                     held[node] += 1
                     nodes[node].add(KEY)
@@ -229,3 +262,5 @@ def test_at_every_moment_copies_are_what_the_acceptors_hold() -> None:
                     copies.hear(holder, since, RegChanged(nodes[holder].since(since)))
                     if copies.find(KEY, TAG) is copy:
                         assert copy.value.state == b"%d" % held[holder], f"seed {seed}"
+                case 6 if not random.randrange(4):
+                    copies.forget(node)
