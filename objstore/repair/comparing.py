@@ -6,6 +6,7 @@ them is done by sets, or in slices (`slices`).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator, Hashable, Iterable, Mapping, Sequence
 from typing import TypeAlias, TypeVar
 
@@ -13,6 +14,7 @@ from objstore.engine.calls import Calls, ask
 from objstore.model import limits
 from objstore.model.errors import StaleEpoch, Unreachable
 from objstore.model.ids import NodeId
+from objstore.placement.topology import MetaView
 from objstore.register.acceptor import NONE
 from objstore.register.scan import hash_of
 from objstore.repair.following import Digest
@@ -48,6 +50,16 @@ async def ballots_on(calls: Calls, node: NodeId, partition: int, tag: int) -> di
         after = page.keys[-1]
 
 
+async def ballots_of(calls: Calls, digests: Mapping[NodeId, Digest], partition: int, view: MetaView) -> Ballots:
+    """Of the owners that have told these digests. Where all had the same, or a majority of the owners had, one of those
+    is read for the others: what such a majority lacked then was not chosen, and a later change moves a counter."""
+    common, count = Counter(digests.values()).most_common(1)[0]
+    is_enough = count == len(digests) or count > len(view.sets[0]) // 2
+    alike = [node for node, digest in digests.items() if is_enough and digest == common]
+    read = {node: await ballots_on(calls, node, partition, view.tag) for node in digests if node not in alike[1:]}
+    return {node: read[node if node in read else alike[0]] for node in digests}
+
+
 def newest(ballots: Ballots) -> dict[bytes, tuple[bytes, NodeId]]:
     """By key: the highest ballot, and the first who has it."""
     found: dict[bytes, tuple[bytes, NodeId]] = {}
@@ -61,9 +73,10 @@ def newest(ballots: Ballots) -> dict[bytes, tuple[bytes, NodeId]]:
 async def differing(tables: Sequence[Mapping[bytes, Hashable]]) -> set[bytes]:
     """Keys that not all have, or not with the same value."""
     found: set[bytes] = set()
-    for other in tables[1:]:
-        found.update([key for key, _ in tables[0].items() ^ other.items()])
-        await give_way()
+    for at, other in enumerate(tables[1:], 1):
+        if all([other is not earlier for earlier in tables[:at]]):  # one may stand for several owners
+            found.update([key for key, _ in tables[0].items() ^ other.items()])
+            await give_way()
     return found
 
 

@@ -49,7 +49,8 @@ def item_name(inventory: Inventory, segment: bytes) -> str:
 
 async def pages(inventory: Inventory, dispatcher: Dispatcher, as_of_ms: int, now: float) -> list[DamagePage]:
     """At least one; together the LISTED_MAX worst."""
-    harmed, worst = inventory.tally.harmed(), list[tuple[int, bytes]]()
+    harmed, worst = inventory.tally.harmed(inventory.records, LISTED_MAX), list[tuple[int, bytes]]()
+    total = inventory.tally.count(Harm.DAMAGED) + inventory.tally.count(Harm.MISPLACED)
     async for some in sliced(zip(harmed.values(), harmed, strict=True), AT_ONCE):
         worst = heapq.nsmallest(LISTED_MAX, worst + some)
     items = []
@@ -60,7 +61,7 @@ async def pages(inventory: Inventory, dispatcher: Dispatcher, as_of_ms: int, now
         if items[-1].hurt_total > SHARDS_LISTED or not has_time():  # it may have thousands of segments
             await give_way()
     groups = [items[first : first + PER_PAGE] for first in range(0, max(1, len(items)), PER_PAGE)]
-    return [DamagePage(as_of_ms, len(harmed), group) for group in groups]
+    return [DamagePage(as_of_ms, total, group) for group in groups]
 
 
 def _describe(inventory: Inventory, dispatcher: Dispatcher, key: bytes, place: int, now: float) -> Damage:

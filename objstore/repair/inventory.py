@@ -30,7 +30,7 @@ from objstore.repair.parking import Parking
 from objstore.repair.planner import Agenda, SegmentView
 from objstore.repair.record import Record
 from objstore.repair.redundancy import Copy, Shortfall, replica_level, shortfall_of
-from objstore.repair.tally import Flaw, FlawSummary, Harm, Tally
+from objstore.repair.tally import Flaw, FlawSummary, Harm, Tally, Verdict
 from objstore.repair.usage import UsageTally
 
 SEGMENT_BYTES = 20
@@ -180,8 +180,9 @@ class Inventory:
         answered, lagged = self._replicas.get(partition, (None, {}))
         self._replicas[partition] = (answering, lagging)
         if answered != answering:
-            self._marked_keys.update(dict.fromkeys(self.records.get(partition, ())))
-        elif lagged != lagging:
+            self.tally.set_partition(partition, self._verdict(replica_level(answering, self.code)), apart=lagging)
+            self._marked_keys |= {key: None for key, one in self.records.get(partition, {}).items() if one.blobs}
+        if answered != answering or lagged != lagging:
             self._marked_keys.update(dict.fromkeys([*lagged, *lagging]))
 
     def _add(self, node: NodeId, fragment: bytes) -> None:
@@ -323,17 +324,18 @@ class Inventory:
             elif any(flaws):
                 summary = FlawSummary(flaws)
         level, harm, at_home = (summary or _FLAWLESS).worst(self.code.shards)
-        counted = record is not None and record.counted and partition is not None
-        if counted:
-            assert partition is not None
+        if record is not None and record.counted and partition is not None:
             answering, lagging = self._replicas.get(partition, (0, {}))
             level = min(level, replica_level(answering - lagging.get(key, 0), self.code))
-            verdict = level, Harm.DAMAGED if level < self.code.shards else harm
-            self.tally.set_verdict(key, verdict, at_home=at_home)
+            shared = None if record.blobs or key in lagging else partition
+            self.tally.set_verdict(key, self._verdict(level, harm), at_home=at_home, partition=shared)
         else:
             self.tally.set_verdict(key, None)
-        self.tally.set_part(key, harm if record is not None and not counted else Harm.NONE)
+        self.tally.set_part(key, harm if record is not None and not record.counted else Harm.NONE)
         return steps
+
+    def _verdict(self, level: int, harm: Harm = Harm.NONE) -> Verdict:
+        return level, Harm.DAMAGED if level < self.code.shards else harm
 
     # --- what is asked ---
 

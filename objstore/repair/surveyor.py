@@ -351,8 +351,8 @@ class Surveyor:
         False if an owner did not answer just now, or no majority did: then the partition is read again next time, as
         who begins to answer may know of objects that nobody else does."""
         look = self._meta[partition]
-        answering = [node for node in owners if (node, partition) in digests]
-        seen = [digests[node, partition] for node in answering]
+        told = {node: digests[node, partition] for node in owners if (node, partition) in digests}
+        answering, seen = list(told), list(told.values())
         heard, look.heard, look.is_guessed = look.heard, tuple(answering), False
         if not answering:
             self.disputes.pop(partition, None)
@@ -374,7 +374,7 @@ class Surveyor:
         else:
             is_large = max(count for count, _ in seen) > comparing.LARGE
             async with self._large if is_large else nullcontext():
-                lagging = await self._read_whole(topology, partition, answering, heard, agreed, needed)
+                lagging = await self._read_whole(topology, partition, told, heard, agreed, needed)
         if agreed is not None:
             self.disputes.pop(partition, None)
             look.suspects, look.is_waiting = {}, False
@@ -385,16 +385,15 @@ class Surveyor:
         self,
         topology: Topology,
         partition: int,
-        answering: Sequence[NodeId],
+        answering: Mapping[NodeId, Digest],
         heard: Collection[NodeId],
         agreed: Digest | None,
         needed: dict[int, None],
     ) -> dict[bytes, int]:
-        """Of one owner if all have `agreed`. Returns as `_load_lags`."""
+        """`agreed`: the digest of all. Returns as `_load_lags`."""
         look = self._meta[partition]
         view = look.view(topology, partition)
-        sources = answering[:1] if agreed is not None else answering
-        ballots = {node: await comparing.ballots_on(self._calls, node, partition, view.tag) for node in sources}
+        ballots = await comparing.ballots_of(self._calls, answering, partition, view)
         look.digest = None  # whatever happens meanwhile, what is loaded no longer belongs to it
         differing = await comparing.disputed(ballots)
         lagging = self._load_lags(partition, differing, heard)
@@ -430,7 +429,7 @@ class Surveyor:
         return newest.keys() - {one.key for one in new}
 
     @staticmethod
-    def _is_majority(topology: Topology, partition: int, answering: Sequence[NodeId]) -> bool:
+    def _is_majority(topology: Topology, partition: int, answering: Collection[NodeId]) -> bool:
         return len(answering) > len(topology.meta_view(partition).sets[0]) // 2
 
     def _load_lags(self, partition: int, ballots: comparing.Ballots, heard: Collection[NodeId]) -> dict[bytes, int]:

@@ -113,6 +113,20 @@ def test_the_list_is_bounded_and_paged() -> None:
     run(main, 3)
 
 
+def test_objects_without_shards_are_all_counted_though_few_are_listed() -> None:
+    async def main() -> None:
+        bench = Bench(0)
+        for number in range(2 * LISTED_MAX):
+            bench.inventory.set_record(0, bytes(16) + b"\x01%d" % number, Record(b"b", True))
+        bench.judge()
+        bench.inventory.set_replicas(0, 2, {})
+        found = await pages(bench.inventory, bench.dispatcher, 7, 0.0)
+        assert [one.kind for page in found for one in page.items] == ["metadata"] * LISTED_MAX
+        assert {page.total for page in found} == {2 * LISTED_MAX}
+
+    run(main, 3)
+
+
 def test_names_are_printable_and_parts_are_named_by_their_upload() -> None:
     async def main() -> None:
         assert printable("grün\n\x1b[0m".encode() + b"\xff") == "grün\\n\\x1b[0m\\xff"

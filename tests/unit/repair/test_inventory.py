@@ -87,6 +87,7 @@ def count_both_ways(script: list[tuple]) -> None:  # type: ignore[type-arg]
 
     histogram = [0] * 4
     wanted: set[bytes] = set()
+    reduced: set[bytes] = set()
     for key, record in records.items():
         level = replica_level(replicas - (key in lagging), CODE)
         for blob in record.blobs:
@@ -102,7 +103,11 @@ def count_both_ways(script: list[tuple]) -> None:  # type: ignore[type-arg]
                     wanted.add(segment)
         if record.counted:
             histogram[level] += 1
+            reduced |= {key} if level < 3 else set()
     assert inventory.tally.histogram == histogram
+    assert inventory.tally.objects[Harm.DAMAGED] == len(reduced)
+    harmed = inventory.tally.harmed(inventory.records, len(KEYS))
+    assert reduced <= harmed.keys() == set(filter(inventory.tally.is_harmed, KEYS))
     for segment, flaw in inventory.flaws.items():
         assert flaw.hurt == len(hurt_shards(inventory, segment, {}))
     agenda = set()
@@ -113,6 +118,44 @@ def count_both_ways(script: list[tuple]) -> None:  # type: ignore[type-arg]
     assert all(inventory.knows(blob.id) == (blob.id in referred) for blob in BLOBS)
     for node in NODES:
         assert inventory.fragments_on(node) == (len(held[node]) if node in live else 0)
+
+
+def small_objects(count: int) -> tuple[Inventory, list[bytes]]:
+    """In two partitions, all whole."""
+    inventory, keys = Inventory(CODE), [bytes(16) + b"\x01%04d" % number for number in range(count)]
+    inventory.set_cluster(MAPS[0], NODES)
+    for number, key in enumerate(keys):
+        inventory.set_record(number % 2, key, Record(b"b", True))
+    for partition in (0, 1):
+        inventory.set_replicas(partition, 3, {})
+    inventory.judge(count)
+    return inventory, keys
+
+
+def test_objects_without_shards_are_not_judged_one_by_one_when_an_owner_goes_and_comes() -> None:
+    inventory, keys = small_objects(1000)
+    inventory.set_replicas(0, 2, {})
+    inventory.judge(1)
+    assert inventory.is_judged and inventory.tally.histogram == [0, 0, 500, 500]
+    inventory.set_replicas(0, 3, {keys[0]: 1})
+    assert inventory.tally.histogram == [0, 0, 1, 999], "what he has missed never counts as whole"
+    inventory.judge(1)
+    assert inventory.is_judged and inventory.tally.restored == 499
+    inventory.set_replicas(0, 3, {})
+    inventory.judge(1)
+    assert inventory.tally.histogram == [0, 0, 0, 1000] and inventory.tally.restored == 500
+    inventory.set_replicas(0, 2, {})
+    assert inventory.tally.histogram == [0, 0, 500, 500], "it is with its partition again"
+
+
+def test_of_objects_without_shards_those_of_the_worst_partitions_are_named() -> None:
+    inventory, keys = small_objects(20)
+    inventory.set_replicas(0, 2, {keys[4]: 1})
+    inventory.set_replicas(1, 1, {})
+    inventory.judge(100)
+    worst = dict.fromkeys([keys[4], *keys[1::2]], 1)
+    assert inventory.tally.harmed(inventory.records, 13) == worst | {keys[0]: 2, keys[2]: 2}
+    assert inventory.tally.harmed({}, 1) == {keys[4]: 1}, "where others are enough, no partition is looked through"
 
 
 def test_a_blob_named_by_two_registers_is_judged_until_both_let_go() -> None:
@@ -143,7 +186,7 @@ def test_what_repair_notes_counts_before_the_next_listing() -> None:
         inventory.holdings.note_stored(owner, partition, segment + bytes((shard,)))
     inventory.judge(100)
     assert inventory.tally.histogram == [0, 0, 0, 1]
-    assert inventory.tally.restored == 0 and not inventory.tally.harmed()
+    assert inventory.tally.restored == 0 and not inventory.tally.harmed(inventory.records, 1)
     assert sum(inventory.holdings.notes(node, partition) for node in NODES) == before + 3
 
 
