@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
@@ -46,6 +46,8 @@ REFILL_AT = 0.25  # of the small jobs are left when more begin: together, so tha
 SET_ASIDE_MAX = 32  # segments passed over because their node has enough to do
 PLANNED_AT_ONCE = 50  # in a slice
 TRIMS_PER_ROUND = 1024
+TRIMS_PER_STEP = 32  # beside clients; their node is busy with them for some 10 ms
+TRIM_ALONE_S = 0.25  # then the next step begins beside it: a node that hangs holds up no others
 TRIMS_S = 5.0  # after so long a round begins no more: the survey waits for it, and their node may hang
 HOLDS_UP_MOVES = 3  # attempts: who failed more often no longer keeps a rebalance waiting
 
@@ -126,7 +128,7 @@ class Dispatcher:
         self._first: dict[bytes, None] = {}  # segments that an operator asked for
         self._rescuers: dict[bytes, frozenset[NodeId]] = {}  # by hopeless segment
         self._running: dict[bytes, _Running] = {}
-        self._trims: dict[bytes, None] = {}
+        self._trims: dict[bytes, NodeId] = {}  # by segment: one who has a surplus copy
         self._load = 0.0  # the weight of all jobs,
         self._writes: defaultdict[NodeId, float] = defaultdict(float)  # ... and of those that write to a node
         self._to_end = 0.0  # small jobs, before more begin
@@ -295,7 +297,7 @@ class Dispatcher:
             return None
         plan, job = found
         if plan.trim:
-            self._trims[segment] = None
+            self._trims[segment] = plan.trim[0].extra
         if plan.rebuild:
             return replace(job, move=())  # redundancy comes first
         if plan.move:
@@ -357,11 +359,21 @@ class Dispatcher:
 
     async def trim(self, may_act: Callable[[], bool]) -> None:
         """Call between two looks. Deletes copies that are also at home, after home has read its own back; all of a
-        round at once, as a node needs a commit of its index for them, which holds up its clients."""
+        round at once, as a node needs a commit of its index for them. But that holds up its clients: beside these it
+        goes in small steps, and on one node at a time, so that they find a majority that is free."""
         if self.paused:
             return
         segments = list(islice((segment for segment in self._trims if segment not in self._running), TRIMS_PER_ROUND))
-        until, epoch = self._clock.monotonic() + TRIMS_S, self._inventory.topology.epoch
+        until = self._clock.monotonic() + TRIMS_S
+        if not self._pace.gives_way:
+            await self._trim(segments, until, may_act)
+            return
+        async with asyncio.TaskGroup() as steps:
+            for step in _steps(segments, self._trims):
+                await asyncio.wait([steps.create_task(self._trim(step, until, may_act))], timeout=TRIM_ALONE_S)
+
+    async def _trim(self, segments: Sequence[bytes], until: float, may_act: Callable[[], bool]) -> None:
+        epoch = self._inventory.topology.epoch
         ready: list[_Trim] = []
 
         async def prepare(segment: bytes) -> None:
@@ -380,7 +392,7 @@ class Dispatcher:
         async def finish(one: _Trim) -> None:
             segment, job, trim, delete = one
             if not may_act() or self._inventory.topology.epoch != epoch:
-                self._trims[segment] = None
+                self._trims[segment] = trim.extra
                 return
             try:
                 await delete()
@@ -391,6 +403,17 @@ class Dispatcher:
 
         await in_parallel(self._settings.jobs, segments, prepare)
         await in_parallel(len(ready), ready, finish)
+
+
+def _steps(segments: Sequence[bytes], holders: Mapping[bytes, NodeId]) -> list[list[bytes]]:
+    """Each of one holder; these take turns."""
+    seen: Counter[NodeId] = Counter()
+    steps: dict[tuple[int, NodeId], list[bytes]] = {}
+    for segment in segments:
+        node = holders[segment]
+        steps.setdefault((seen[node] // TRIMS_PER_STEP, node), []).append(segment)
+        seen[node] += 1
+    return [steps[turn] for turn in sorted(steps)]
 
 
 def _why_not(plan: SegmentPlan) -> Parked | None:

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import pairwise
+from unittest.mock import patch
 
 import pytest
 
 from objstore.engine.rebuilding import Job, Slot, Stored
-from objstore.engine.types import Placed
+from objstore.engine.types import Placed, Trimmed
 from objstore.model.cluster import ClusterMap, ErasureCode, Node, View
-from objstore.model.errors import InsufficientStorage
+from objstore.model.errors import InsufficientStorage, Unreachable
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef
 from objstore.model.survey import Budget, Kind
 from objstore.placement.layout import compute_layout
 from objstore.placement.topology import Topology
 from objstore.repair import dispatcher
-from objstore.repair.dispatcher import FAILED_AFTER, Dispatcher, Silence
+from objstore.repair.dispatcher import FAILED_AFTER, TRIMS_PER_STEP, Dispatcher, Silence
 from objstore.repair.inventory import Inventory
 from objstore.repair.pace import Pace
 from objstore.repair.parking import Parked
@@ -420,3 +422,59 @@ def test_an_operator_can_have_everything_tried_at_once_and_one_blob_first() -> N
         assert bench.debt == 0 and not bench.dispatcher.failures
 
     run(main, 9)
+
+
+async def trimmed(delete: Callable[[NodeId], Awaitable[None]], *, beside_clients: bool) -> Bench:
+    """After one round over 200 surplus copies."""
+    bench = Bench(200, missing=0)
+    for blob in bench.blobs:
+        partition = bench.topology.partition_of_blob(blob.id, 0)
+        (spare,) = set(NODES).difference(bench.topology.data_owners(partition))
+        bench.inventory.holdings.note_stored(spare, partition, blob.id + bytes(5))
+    bench.judge()
+    await bench.work(1)
+
+    async def prepare_trim(job: Job, trim: Trimmed, epoch: int) -> object:
+        return partial(delete, trim.extra)
+
+    bench.executor.prepare_trim = prepare_trim  # type: ignore[attr-defined]
+    with patch.object(Pace, "gives_way", beside_clients):
+        await bench.dispatcher.trim(lambda: True)
+    bench.judge()
+    return bench
+
+
+@pytest.mark.parametrize("beside_clients", [True, False])
+def test_beside_clients_surplus_copies_go_few_at_a_time_and_of_one_node(beside_clients: bool) -> None:
+    under_way: list[NodeId] = []
+    seen: list[list[NodeId]] = []
+
+    async def delete(node: NodeId) -> None:
+        under_way.append(node)
+        seen.append(list(under_way))
+        await asyncio.sleep(0.01)
+        under_way.remove(node)
+
+    async def main() -> None:
+        bench = await trimmed(delete, beside_clients=beside_clients)
+        assert len(seen) == 200 and not bench.inventory.flaws
+        assert max(map(len, seen)) == (TRIMS_PER_STEP if beside_clients else 200)
+        assert all(len(set(nodes)) == 1 for nodes in seen) == beside_clients
+
+    run(main, 1)
+
+
+def test_a_node_whose_deletes_hang_does_not_keep_the_surplus_copies_of_others() -> None:
+    hung = []
+
+    async def delete(node: NodeId) -> None:
+        if node == NODES[0]:
+            hung.append(node)
+            await asyncio.sleep(20)
+            raise Unreachable("no answer")
+
+    async def main() -> None:
+        bench = await trimmed(delete, beside_clients=True)
+        assert 0 < len(hung) == len(bench.inventory.flaws) < 100
+
+    run(main, 1)
