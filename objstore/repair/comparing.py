@@ -16,6 +16,7 @@ from objstore.model.errors import StaleEpoch, Unreachable
 from objstore.model.ids import NodeId
 from objstore.placement.topology import MetaView
 from objstore.register.acceptor import NONE
+from objstore.register.quorum import has_majority
 from objstore.register.scan import hash_of
 from objstore.repair.following import Digest
 from objstore.repair.record import Record
@@ -53,11 +54,13 @@ async def ballots_on(calls: Calls, node: NodeId, partition: int, tag: int) -> di
 async def ballots_of(calls: Calls, digests: Mapping[NodeId, Digest], partition: int, view: MetaView) -> Ballots:
     """Of the owners that have told these digests. Where all had the same, or a majority of the owners had, one of those
     is read for the others: what such a majority lacked then was not chosen, and a later change moves a counter."""
-    common, count = Counter(digests.values()).most_common(1)[0]
-    is_enough = count == len(digests) or count > len(view.sets[0]) // 2
-    alike = [node for node, digest in digests.items() if is_enough and digest == common]
-    read = {node: await ballots_on(calls, node, partition, view.tag) for node in digests if node not in alike[1:]}
-    return {node: read[node if node in read else alike[0]] for node in digests}
+    common = Counter(digests.values()).most_common(1)[0][0]
+    alike = [node for node, digest in digests.items() if digest == common]
+    spared = alike[1:] if len(alike) == len(digests) or has_majority(view.sets[0], alike) else ()
+    found: dict[NodeId, dict[bytes, bytes]] = {}
+    for node in digests:
+        found[node] = found[alike[0]] if node in spared else await ballots_on(calls, node, partition, view.tag)
+    return found
 
 
 def newest(ballots: Ballots) -> dict[bytes, tuple[bytes, NodeId]]:
