@@ -11,6 +11,7 @@ all that came so far has been read, for exactly what is missing; and what nobody
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -21,6 +22,7 @@ from objstore.model.buffers import fresh_buffer
 
 BYTES_PER_S_MIN: Final = 256  # of a body, while the gateway waits for it: a byte now and then holds no connection
 _DROPPED_BYTES: Final = 64 << 10  # at a time
+_PLACES_AT_ONCE: Final = 16  # of one read
 
 
 def patience(left_s: float, received: int, idle_s: float) -> float:
@@ -79,6 +81,7 @@ class Intake(asyncio.BufferedProtocol):
         self.left = left
         self._lender = lender
         self._transport = transport
+        self._socket: int = transport.get_extra_info("socket").fileno()
         self._ended = ended
         self._loop = asyncio.get_running_loop()
         self._places: list[memoryview] = []  # the next one last
@@ -117,6 +120,23 @@ class Intake(asyncio.BufferedProtocol):
         if not self._transport.is_closing():
             self._transport.pause_reading()
 
+    def _read_on(self) -> int:
+        """Bytes that went into the next places. The loop would make a call for each, and each may send an
+        acknowledgement. Only from `buffer_updated`: then the socket is open, and nobody else has taken bytes of it."""
+        try:
+            return os.readv(self._socket, self._places[: -_PLACES_AT_ONCE - 1 : -1])
+        except OSError:  # nothing has come; or the connection has ended, which the loop finds by itself
+            return 0
+
+    def _pass(self, count: int) -> None:
+        """So many bytes are in their places."""
+        while count:
+            place = self._places.pop()
+            if count < len(place):
+                self._places.append(place[count:])
+                return
+            count -= len(place)
+
     def _look_at_time(self) -> None:
         if self._loop.time() < self._deadline:
             self._timer = self._loop.call_at(self._deadline, self._look_at_time)
@@ -139,12 +159,14 @@ class Intake(asyncio.BufferedProtocol):
                 self._rest()
                 self._loop.call_soon(self._ended)  # the loop is not through with this protocol yet
             return
+        may_have_more = nbytes == len(self._places[-1])
+        self._pass(nbytes)
+        more = self._read_on() if may_have_more and self._places else 0
+        self._pass(more)
+        self.left -= more
         now = self._loop.time()
-        self._deadline = now + patience(self._deadline - now, nbytes, self._idle_s)
-        place = self._places.pop()
-        if nbytes < len(place):
-            self._places.append(place[nbytes:])
-        elif not self._places:
+        self._deadline = now + patience(self._deadline - now, nbytes + more, self._idle_s)
+        if not self._places:
             self._rest()
             if not self._filled.done():
                 self._filled.set_result(None)

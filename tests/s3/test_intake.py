@@ -8,6 +8,7 @@ import random
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
 import pytest
 
@@ -216,3 +217,64 @@ def test_places_are_hashed_in_their_order(
         begin(wire, "k", fills, digest=hashlib.sha256(BODY).hexdigest())
         wire.send(BODY)
         assert wire.answer().status == 200 and len(fills) == 3
+
+
+@pytest.fixture
+def in_cells(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Bodies go to many places of all lengths, as to the cells of shards. The bytes of each read into several."""
+    fill, read_on, reads = ExactReader.fill, Intake._read_on, []
+
+    async def cut(reader: ExactReader, places: Sequence[memoryview]) -> None:
+        (place,) = places
+        borders = sorted([0, 1, len(place), *random.Random(2).choices(range(len(place)), k=100)])
+        await fill(reader, [place[begin:end] for begin, end in pairwise(borders)])
+
+    def noting(intake: Intake) -> int:
+        reads.append(read_on(intake))
+        return reads[-1]
+
+    monkeypatch.setattr(ExactReader, "fill", cut)
+    monkeypatch.setattr(Intake, "_read_on", noting)
+    return reads
+
+
+def test_one_read_fills_many_places_and_leaves_the_next_request_alone(
+    gateway: LocalGateway, fills: list[int], in_cells: list[int]
+) -> None:
+    with connect(gateway) as wire:
+        begin(wire, "cells", fills, digest=hashlib.sha256(BODY).hexdigest())
+        wire.send(BODY + wire.head("GET", "/bucket/cells", {})[0])
+        assert wire.answer().status == 200
+        assert wire.answer().body == BODY
+    assert sum(in_cells) > len(BODY) // 4
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_a_connection_that_ends_between_places_ends_its_upload(
+    gateway: LocalGateway, fills: list[int], in_cells: list[int], is_reset: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The read that is not the loop's learns of it first, and a reset is told only once."""
+    read_on, lost = Intake._read_on, Intake.connection_lost
+    stands, go_on, is_lost = threading.Event(), threading.Event(), threading.Event()
+
+    def late(intake: Intake) -> int:
+        stands.set()
+        assert go_on.wait(20)
+        return read_on(intake)
+
+    def noting(intake: Intake, error: Exception | None) -> None:
+        lost(intake, error)
+        is_lost.set()
+
+    monkeypatch.setattr(Intake, "_read_on", late)
+    monkeypatch.setattr(Intake, "connection_lost", noting)
+    with connect(gateway) as wire:
+        begin(wire, "ended", fills)
+        wire.send(BODY[:1])
+        assert stands.wait(20)
+        if is_reset:
+            wire.reset()
+    go_on.set()
+    assert is_lost.wait(20) and in_cells == [0]
+    with connect(gateway) as wire:
+        assert wire.request("HEAD", "/bucket/ended").status == 404
