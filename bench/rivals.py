@@ -9,7 +9,8 @@ However it ends, the rows that are done are shown.
 In the rows of *first* reads each round reads no object twice, and our gateway is started anew before it. A *walk* is
 the same in the order of the keys, as who copies a folder reads. A range is an eighth of its object, from any byte on.
 
-What is written stays as long as its server, tens of GB: so objects below, of and above 1 MiB each have new ones.
+What is written stays as long as its server, tens of GB: so objects below, of and above 1 MiB each have new ones,
+and so has a row that takes longer than others.
 """
 
 from __future__ import annotations
@@ -156,7 +157,7 @@ def compare(
     steal = limits.Steal()
     measured: dict[str, T] = {}
     try:
-        for _, alike in groupby(rows, lambda row: (row.size < MIB, row.size > MIB)):
+        for _, alike in groupby(rows, lambda row: (row.size < MIB, row.size > MIB, row.times)):
             with ExitStack() as stack:
                 servers = [stack.enter_context(SERVERS[name]()) for name in names]
                 for row in alike:

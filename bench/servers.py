@@ -101,7 +101,8 @@ def checked(session: Session, one: Measured, may_fail: bool = False) -> Measured
     """SystemExit if its figures are not to be trusted; else whoever waits is told that it goes on."""
     what = f"{session.endpoint.name}: {title(one.phase)}"
     if not one.ops or (one.errors and not may_fail):
-        raise SystemExit(f"{what}: {one.errors or 'no operation ended in time'}")
+        free_gb = shutil.disk_usage(tempfile.gettempdir()).free / 1e9
+        raise SystemExit(f"{what}: {one.errors or 'no operation ended in time'}. In TMPDIR {free_gb:,.1f} GB are free.")
     print(f"{what}: {one.ops_per_s:,.1f} op/s", file=sys.stderr)
     return one
 

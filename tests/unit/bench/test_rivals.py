@@ -66,4 +66,4 @@ def test_larger_objects_have_new_servers_and_a_failure_leaves_the_rows_before_it
     with pytest.raises(SystemExit, match="it takes no more"):
         rivals.main([])
     shown = capsys.readouterr().out
-    assert len(used) == 4 and all(row.name in shown for row in rivals.ROWS[:-1])
+    assert len(used) == 6 and all(row.name in shown for row in rivals.ROWS[:-1])
