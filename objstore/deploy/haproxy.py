@@ -7,7 +7,7 @@ conditional writes are repeated only when no gateway has seen them.
 
 from __future__ import annotations
 
-from objstore.deploy.site import READY_PATH, Site, header
+from objstore.deploy.site import READY_PATH, READY_TIMEOUT_S, Site, header
 
 BODY_BYTES_MAX = 256 << 10
 HEADER_BYTES = 16 << 10
@@ -52,7 +52,9 @@ backend gateways
     option httpchk
     http-check send meth GET uri {ready} ver HTTP/1.1 hdr Host gateway
     http-check expect status 200
-    default-server check inter 1s fastinter 500ms downinter 1s fall 2 rise 1{resolved}
+    timeout check {ready_s}s                # a gateway waits for nodes that hang, and may be ready without them
+    # downinter is below fastinter: who is back counts as up before the next one to be restarted counts as down.
+    default-server check inter 1s fastinter 500ms downinter 200ms fall 2 rise 1{resolved}
 {servers}"""
 _RESOLVERS = """
 resolvers dns
@@ -69,6 +71,7 @@ def render(site: Site, bind: str = ":80", *, body_max: int = BODY_BYTES_MAX, mov
         buffer=body_max + HEADER_BYTES,
         body=body_max,
         ready=READY_PATH,
+        ready_s=READY_TIMEOUT_S,
         servers=servers,
         resolvers=_RESOLVERS if moving else "",
         resolved=" resolvers dns init-addr last,libc,none" if moving else "",

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 from objstore.deploy import containers, yaml
-from objstore.deploy.site import Site, header, port_of
+from objstore.deploy.site import READY_PATH, READY_TIMEOUT_S, Site, header, port_of
 
 ZONE_LABEL = "topology.kubernetes.io/zone"
 HOST_LABEL = "kubernetes.io/hostname"
@@ -180,7 +180,8 @@ def _container(site: Site, role: str, selector: dict[str, str]) -> dict[str, Any
         container.setdefault("ports", []).append({"name": "metrics", "containerPort": port_of(listen)})
     if role == "gateway":
         container["readinessProbe"] = {
-            "httpGet": {"path": "/_objstore/health/ready", "port": port},
+            "httpGet": {"path": READY_PATH, "port": port},
+            "timeoutSeconds": READY_TIMEOUT_S,
             "periodSeconds": 2,
             "failureThreshold": 1,
         }

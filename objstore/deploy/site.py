@@ -11,6 +11,7 @@ from objstore import __version__
 from objstore.config import Config
 
 READY_PATH = "/_objstore/health/ready"
+READY_TIMEOUT_S = 2  # longer than a gateway waits for nodes that hang, before it answers there
 
 
 class Gateway(NamedTuple):

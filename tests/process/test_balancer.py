@@ -28,6 +28,7 @@ from tests.process.outages import Outages
 from tests.process.served import ACCESS_KEY, SECRET_KEY, Served
 
 BUCKET = "bkt"
+GATEWAYS = ("g1", "g2")
 SIZES = (0, 1000, 30_000, BODY_BYTES_MAX, 200_000, 1_500_000)
 NOTICE_S = 2.5  # longer than the balancer takes to notice
 MORE = 40  # requests between two blows
@@ -43,7 +44,7 @@ def balanced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Balanced]:
     environment = {"OBJSTORE_GATEWAY__STOP_NOTICE_S": str(NOTICE_S)}
     with LocalCluster(7, "4+2", gateways=2, repairers=2, environment=environment) as cluster:
         cluster.wait_healthy(60)
-        addresses = {name: cluster.member(name).address for name in ("g1", "g2")}
+        addresses = {name: cluster.member(name).address for name in GATEWAYS}
         with balancer(tmp_path_factory.mktemp("balancer"), addresses) as front:
             keys = cluster.env
             client = S3Client(
@@ -145,7 +146,7 @@ def test_a_killed_gateway_costs_no_request_that_can_be_sent_again(balanced: Bala
     s3 = cluster.boto3_client(endpoint_url=client.endpoint, config=Config(max_pool_connections=4))
     with Rounds([by_hand(client), by_hand(client), by_hand(client), by_boto3(s3)]) as rounds:
         rounds.wait(MORE)
-        for name in ("g1", "g2"):
+        for name in GATEWAYS:
             cluster.kill(name)
             front.wait_until(name, "DOWN")
             cluster.start(name)
@@ -159,8 +160,9 @@ def test_a_killed_gateway_costs_no_request_that_can_be_sent_again(balanced: Bala
     assert all(rounds.done[name] for name in ("PUT", "GET", "DELETE", "boto3 PUT", "boto3 DELETE"))
 
 
-def restart_in_turn(cluster: LocalCluster, client: S3Client, bucket: str, names: list[str]) -> Load:
-    """Under load, of clients that repeat nothing."""
+def restart_in_turn(balanced: Balanced, bucket: str, names: list[str]) -> Load:
+    """As the README tells it. Under load, of clients that repeat nothing."""
+    cluster, client, front = balanced
     cluster.wait_healthy(60)
     client.create_bucket(bucket)
     load = Load({"balancer": client}, Outages(), bucket=bucket)
@@ -168,6 +170,8 @@ def restart_in_turn(cluster: LocalCluster, client: S3Client, bucket: str, names:
         assert load.wait_acknowledged(10, 30)
         for name in names:
             cluster.restart(name)
+            if name in GATEWAYS:
+                front.wait_until(name, "UP")
             assert load.wait_acknowledged(3, 30)
     return load
 
@@ -181,16 +185,14 @@ def assert_nothing_failed(load: Load) -> None:
 
 @pytest.mark.long
 def test_one_of_each_role_is_restarted_and_no_request_fails(balanced: Balanced) -> None:
-    cluster, client, _ = balanced
-    assert_nothing_failed(restart_in_turn(cluster, client, "some", ["n1", "c1", "g1"]))
+    assert_nothing_failed(restart_in_turn(balanced, "some", ["n1", "c1", "g1"]))
 
 
 @pytest.mark.long
 @pytest.mark.timeout(400)  # 24 restarts under load
 def test_every_process_is_restarted_twice_and_no_request_fails(balanced: Balanced) -> None:
-    cluster, client, _ = balanced
-    names = [*cluster.node_names, "r1", "r2", "c1", "g1", "g2"]
-    assert_nothing_failed(restart_in_turn(cluster, client, "every", names + names[::-1]))
+    names = [*balanced[0].node_names, "r1", "r2", "c1", *GATEWAYS]
+    assert_nothing_failed(restart_in_turn(balanced, "every", names + names[::-1]))
 
 
 @pytest.mark.long
@@ -198,7 +200,7 @@ def test_separate_processes_and_etcd_are_restarted_in_turn_and_no_request_fails(
     """As the README tells it: repairers, members of etcd, nodes when it is ok to stop them, gateways."""
     with etcd.running(tmp_path / "etcd", 3) as members, Served(tmp_path / "cluster", members.urls) as cluster:
         cluster.wait_healthy()
-        gateways = {name: cluster.addresses[name] for name in ("g1", "g2")}
+        gateways = {name: cluster.addresses[name] for name in GATEWAYS}
         with balancer(tmp_path, gateways) as front:
             client = S3Client(front.url, ACCESS_KEY, SECRET_KEY, "us-east-1")
             client.create_bucket(BUCKET)

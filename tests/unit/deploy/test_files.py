@@ -22,6 +22,7 @@ from objstore.config import Config, load
 from objstore.config.sections import SECTION_TYPES, env_name, kinds_of
 from objstore.deploy import compose, containers, grafana, haproxy, kubernetes, prometheus, systemd
 from objstore.deploy.site import Gateway, Site
+from objstore.engine.reach import PATIENCE_S
 
 SECRET, KEY = "this must not be printed", "nor must this be printed"
 TEXT = f"""
@@ -121,6 +122,27 @@ def test_haproxy_knows_every_gateway_and_asks_whether_it_is_ready(site: Site) ->
     text = haproxy.render(site)
     assert re.findall(r"^    server (\S+) (\S+)$", text, re.MULTILINE) == [tuple(one) for one in GATEWAYS]
     assert "uri /_objstore/health/ready" in text
+
+
+def said_s(text: str, word: str) -> float:
+    """The one duration that follows `word`."""
+    [(number, unit)] = re.findall(rf"\b{word} (\d+)(ms|s)\b", text)
+    return int(number) / (1000 if unit == "ms" else 1)
+
+
+def test_haproxy_counts_a_gateway_as_up_again_sooner_than_the_next_as_down(site: Site) -> None:
+    """Else restarts in turn leave it without any for a moment, though both answer."""
+    text = haproxy.render(site)
+    [(fall, rise)] = re.findall(r"fall (\d+) rise (\d+)", text)
+    between_s = said_s(text, "fastinter")
+    assert said_s(text, "downinter") + (int(rise) - 1) * between_s < (int(fall) - 1) * between_s
+
+
+def test_balancers_wait_longer_for_a_gateway_than_that_for_nodes(site: Site) -> None:
+    """Else nodes that hang take all gateways away, and with them the keys that can still be read."""
+    assert said_s(haproxy.render(site), "timeout check") > PATIENCE_S
+    [gateways] = [spec for *named, spec in by_kind(kubernetes.render(site)) if named == ["Deployment", "prod-gateway"]]
+    assert gateways["template"]["spec"]["containers"][0]["readinessProbe"]["timeoutSeconds"] > PATIENCE_S
 
 
 # --- systemd
