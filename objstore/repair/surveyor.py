@@ -97,6 +97,7 @@ class Surveyor:
         self._registers = FollowedRegisters(calls)
         self._large = asyncio.Semaphore(LARGE_AT_ONCE)
         self._put_off: set[int] = set()  # partitions that the last look has left for the next one
+        self._boots: dict[NodeId, int] = {}  # as nodes have last told them
         self._has_failed = False  # registers of some partition could not be read in this look
         # Counters under which all was read, of registers and of fragments.
         self._meta_rest: Counters | None = None
@@ -118,6 +119,9 @@ class Surveyor:
         and lacks a partition; or replicas differ, and only the next look tells a write on its way from a missed one."""
         is_first, self._has_failed = not self.stats, False
         self.stats = await self._ask_all(topology)
+        if any(self._boots.get(node) != stats.boot for node, stats in self.stats.items()):
+            self._boots |= {node: stats.boot for node, stats in self.stats.items()}
+            self.hurry()  # a status takes the first look after a start for proof that the node has missed nothing
         with following.listening(self.stats, self._registers.listen, self._fragments.listen, self._ask):
             await self._read(topology)
         self.complete = True

@@ -44,6 +44,11 @@ def read_all(s3: Any, count: int) -> None:
             assert found == body(number), f"k{number}"
 
 
+def has_in_full(status: Status, objects: int) -> bool:
+    """Those of the last seconds may be missing (UNREAD_S), and a fast machine needs less for a whole test."""
+    return status.objects is not None and status.objects.full == status.objects.total == objects
+
+
 def test_200_objects_survive_the_kill_of_two_nodes_under_load_and_are_whole_again(cluster: LocalCluster) -> None:
     s3 = boto3(cluster)
     s3.create_bucket(Bucket="bkt")
@@ -65,8 +70,7 @@ def test_200_objects_survive_the_kill_of_two_nodes_under_load_and_are_whole_agai
     assert status.verdict != "HEALTHY"
     assert {node.state for node in status.nodes if node.name in ("n2", "n7")} <= {"down", "out"}
     cluster.restart("n2", "n7")
-    status = cluster.wait_healthy(90)
-    assert status.objects is not None and status.objects.full == status.objects.total == 200
+    cluster.wait(lambda s: s.verdict == "HEALTHY" and has_in_full(s, 200), 90, "HEALTHY with all objects")
     read_all(s3, 200)
     s3.close()
 
