@@ -135,7 +135,7 @@ class Returning(msgspec.Struct, frozen=True):
 class Survey(msgspec.Struct, frozen=True):
     as_of_ms: int  # when the data was last looked at; what had changed less than UNREAD_S before may be missing
     leader: str  # name of the repairer that reports
-    epoch: int
+    epoch: int  # of the layout that all was judged by; 0: not all was read since it began, or since a node came back
     code: str  # "4+2"
     objects: ObjectCounts = ObjectCounts()
     can_lose: int = 0  # nodes that may still be lost before an object becomes unreadable

@@ -27,7 +27,7 @@ class Picture:
 
     as_of_ms: int
     began: float  # the same moment on our own clock
-    epoch: int  # of the layout that it was judged by
+    epoch: int  # as `Survey.epoch`
     generation: int  # of the inventory; -1: not every member that answers has told what it holds
     objects: ObjectCounts
     can_lose: int
@@ -51,7 +51,7 @@ class Picture:
 
 
 def take_picture(
-    inventory: Inventory, began: float, as_of_ms: int, *, listed: bool, told: Callable[[NodeId], bool]
+    inventory: Inventory, began: float, as_of_ms: int, *, epoch: int, listed: bool, told: Callable[[NodeId], bool]
 ) -> Picture:
     """listed: every member that answers has told what it holds. told: a member has, and nothing changed since."""
     placed = set(inventory.topology.map.newest.layout.nodes)
@@ -64,7 +64,7 @@ def take_picture(
     return Picture(
         as_of_ms=as_of_ms,
         began=began,
-        epoch=inventory.topology.map.newest.epoch,
+        epoch=epoch,
         generation=inventory.generation if listed else -1,
         objects=ObjectCounts(*totals(histogram, code)),
         can_lose=can_lose(histogram, code, len(placed.intersection(inventory.live))),

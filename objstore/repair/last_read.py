@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import compress
 from operator import ne
 
 from objstore.model.ids import NodeId
 from objstore.model.survey import UNREAD_S
-from objstore.placement.topology import Topology
+from objstore.placement.topology import MetaView, Topology
 
 BUSY_S = UNREAD_S  # how often a partition that never rests is read,
 BUSY_SHARE = 0.025  # but it is not being read for more of the time than this
@@ -41,6 +41,24 @@ class LastRead:
         if self.is_waiting:
             return now - self.at >= BUSY_S
         return rests or self.signature is None or now - self.at >= max(BUSY_S, self.took_s / BUSY_SHARE)
+
+
+@dataclass(slots=True)
+class RegistersRead(LastRead):
+    """The same of a partition of registers, with what its owners have told."""
+
+    digest: tuple[int, int] | None = None  # of what is loaded; None: nobody knows
+    suspects: dict[bytes, bytes] = field(default_factory=dict)  # key -> newest ballot that somebody lacked
+    is_early: bool = False  # for a reading of all of it; what is known to have changed may be read
+    is_owed: bool = True  # it was not read since a node came back or the layout changed
+    is_guessed: bool = False  # owners count as lagging only because they were not heard before
+    heard: tuple[NodeId, ...] = ()  # owners that answered in the last look
+    known_at: float = float("-inf")  # what is loaded is not older: a majority said so then
+    refused_in: int = 0  # the epoch in which an owner has last refused its tag
+
+    def view(self, topology: Topology, partition: int) -> MetaView:
+        """As `Topology.hastened`, where it waits for its turn and was refused."""
+        return topology.coming_view(partition) if self.refused_in == topology.epoch else topology.meta_view(partition)
 
 
 def moved(before: Counters | None, now: Counters) -> Collection[int]:

@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import chain
 from operator import attrgetter
 
@@ -23,14 +23,14 @@ from objstore.model import limits
 from objstore.model.cluster import ErasureCode
 from objstore.model.errors import ObjstoreError, StaleEpoch
 from objstore.model.ids import NodeId
-from objstore.placement.topology import MetaView, Topology
+from objstore.placement.topology import Topology
 from objstore.ports import Clock
 from objstore.register.acceptor import NONE
 from objstore.repair import comparing, following
 from objstore.repair.following import Digest, FollowedRegisters, Part, evened, turned
 from objstore.repair.fragment_survey import FragmentSurvey
 from objstore.repair.inventory import Inventory
-from objstore.repair.last_read import Counters, LastRead, moved
+from objstore.repair.last_read import Counters, RegistersRead, moved
 from objstore.repair.reading import StateOf, read_record, scan_states
 from objstore.repair.slices import give_way, has_time
 from objstore.wire.messages import (
@@ -64,21 +64,6 @@ class Dispute:
     lagging: tuple[NodeId, ...]
 
 
-@dataclass(slots=True)
-class _Meta(LastRead):
-    digest: tuple[int, int] | None = None  # of what is loaded; None: nobody knows
-    suspects: dict[bytes, bytes] = field(default_factory=dict)  # key -> newest ballot that somebody lacked
-    is_early: bool = False  # for a reading of all of it; what is known to have changed may be read
-    is_guessed: bool = False  # owners count as lagging only because they were not heard before
-    heard: tuple[NodeId, ...] = ()  # owners that answered in the last look
-    known_at: float = float("-inf")  # what is loaded is not older: a majority said so then
-    refused_in: int = 0  # the epoch in which an owner has last refused its tag
-
-    def view(self, topology: Topology, partition: int) -> MetaView:
-        """As `Topology.hastened`, where it waits for its turn and was refused."""
-        return topology.coming_view(partition) if self.refused_in == topology.epoch else topology.meta_view(partition)
-
-
 class Surveyor:
     """`inventory` is complete once `look` has returned; before that its numbers mean nothing."""
 
@@ -92,17 +77,22 @@ class Surveyor:
         self.known_at = float("-inf")  # of no partition is anything older loaded; -inf: not all were read yet
         self._calls = calls
         self._clock = clock
-        self._meta: dict[int, _Meta] = {}
+        self._meta: dict[int, RegistersRead] = {}
         self._fragments = FragmentSurvey(calls, clock, self.inventory.holdings)
         self._registers = FollowedRegisters(calls)
         self._large = asyncio.Semaphore(LARGE_AT_ONCE)
         self._put_off: set[int] = set()  # partitions that the last look has left for the next one
-        self._boots: dict[NodeId, int] = {}  # as nodes have last told them
+        self._epoch = 0  # of the last look
         self._has_failed = False  # registers of some partition could not be read in this look
         # Counters under which all was read, of registers and of fragments.
         self._meta_rest: Counters | None = None
         self._data_rest: Counters | None = None
         self._meta_seen: Counters | None = None  # under which every partition was last looked at
+
+    @property
+    def proven_epoch(self) -> int:
+        """That of the last look; 0 until every partition was read since it began, and since a node came (INV-39)."""
+        return 0 if any(look.is_owed for look in self._meta.values()) else self._epoch
 
     def hurry(self) -> None:
         """The next look reads whatever has changed, partitions that change all the time too."""
@@ -118,15 +108,22 @@ class Surveyor:
         """False: it is not to be shown. Either no member answers, so it says nothing of the data. Or it is the first,
         and lacks a partition; or replicas differ, and only the next look tells a write on its way from a missed one."""
         is_first, self._has_failed = not self.stats, False
-        self.stats = await self._ask_all(topology)
-        if any(self._boots.get(node) != stats.boot for node, stats in self.stats.items()):
-            self._boots |= {node: stats.boot for node, stats in self.stats.items()}
-            self.hurry()  # a status takes the first look after a start for proof that the node has missed nothing
+        self._begin(topology, await self._ask_all(topology))
         with following.listening(self.stats, self._registers.listen, self._fragments.listen, self._ask):
             await self._read(topology)
         self.complete = True
         is_unsure = is_first and (self._has_failed or any(look.suspects for look in self._meta.values()))
         return bool(self.stats) and not is_unsure
+
+    def _begin(self, topology: Topology, stats: dict[NodeId, NodeStatsReply]) -> None:
+        """Any partition may have objects that lack a shard of a node that is back, or out: none is put off then."""
+        back = {node for node, told in stats.items() if node not in self.stats or self.stats[node].boot != told.boot}
+        if back or topology.epoch != self._epoch:
+            self.hurry()
+            self._meta_rest = self._meta_seen = None
+            for look in self._meta.values():
+                look.is_owed, look.heard = True, tuple(node for node in look.heard if node not in back)
+        self.stats, self._epoch = stats, topology.epoch
 
     async def _read(self, topology: Topology) -> None:
         self.inventory.set_cluster(topology, self.stats)
@@ -215,7 +212,9 @@ class Surveyor:
             look.signature, look.at = look.seen if complete else None, now
             look.took_s = self._clock.monotonic() - began
             if self._is_majority(topology, partition, [n for n in due[partition] if (n, partition) in digests]):
-                look.known_at = now
+                look.known_at, look.is_owed = now, False
+            elif not self._is_majority(topology, partition, due[partition]):
+                look.is_owed = False  # no more can be known before a node is back
 
         await in_parallel(WIDTH, due, one)
         self.known_at = max(self.known_at, min(look.known_at for look in self._meta.values()))
@@ -266,7 +265,7 @@ class Surveyor:
         for partition in range(topology.map.partitions):
             if partition and not partition % 1024:
                 await give_way()
-            look = self._meta.get(partition) or self._meta.setdefault(partition, _Meta())
+            look = self._meta.get(partition) or self._meta.setdefault(partition, RegistersRead())
             if partition not in touched and look.rests:
                 look.known_at = now
                 continue
@@ -277,7 +276,7 @@ class Surveyor:
             is_back = not set(answering).issubset(look.heard)  # what he has missed is to be sent soon, busy or not
             look.is_early = not look.due(signature, now) and not is_back
             if signature == look.signature:
-                look.known_at = now
+                look.known_at, look.is_owed = now, False
             elif not look.is_early or self._registers.has_many(partition):
                 due[partition] = answering
         self._meta_seen = counters

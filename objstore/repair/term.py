@@ -305,6 +305,7 @@ class Term:
                             self._inventory,
                             began,
                             began_ms,
+                            epoch=self._surveyor.proven_epoch,
                             listed=self._surveyor.listed,
                             told=self._surveyor.has_told_all,
                         )

@@ -260,27 +260,6 @@ def test_a_node_that_does_not_answer_holds_nothing_at_once_and_everything_when_i
     run(main, 23)
 
 
-def test_the_first_look_after_a_restart_knows_all_that_the_node_has_missed_however_short_it_was_away() -> None:
-    """A status takes that look for proof, and who restarts node after node goes by the status."""
-
-    async def main() -> None:
-        async with MappedCluster(3, nodes=6) as sim:
-            await sim.engines[0].create_bucket("b")
-            looker = Looker(sim)
-            await looker.look(3)
-            sim.kill(sim.machines[0])
-            await asyncio.gather(*[put(sim, f"k{number}", 50_000) for number in range(40)])
-            await looker.look()
-            await sim.start_node(sim.machines[0])
-            await asyncio.gather(*[put(sim, f"later{number}", 9) for number in range(100)])  # no partition rests
-            while len(looker.surveyor.stats) < 6:
-                await looker.look()
-            assert sum(looker.inventory.tally.histogram) == 140
-            assert looker.inventory.tally.count(Harm.DAMAGED) >= 40
-
-    run(main, 3)
-
-
 def test_lost_shards_and_unreadable_objects_are_counted_from_what_is_there() -> None:
     async def main() -> None:
         async with MappedCluster(24) as sim:

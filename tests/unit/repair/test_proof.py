@@ -1,0 +1,109 @@
+"""When a survey is proof that nothing is missing after a change of nodes (INV-39).
+
+Operators take the next node away on its word, so an object that it has not seen may be lost by it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count
+
+import pytest
+
+from objstore.engine.tasks import meanwhile
+from objstore.model.errors import Unreachable
+from objstore.model.ids import NodeId
+from objstore.repair import last_read
+from objstore.repair.tally import Harm
+from objstore.wire.messages import RegDigests, Request
+from tests.sim.loop import run
+from tests.unit.repair.looker import Looker, put
+from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, get
+
+SHARDED = 50_000
+OBJECTS = 40
+
+
+@pytest.fixture(autouse=True)
+def _busy_partitions_wait_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(last_read, "BUSY_S", 1000)  # as large ones do
+
+
+async def fill(sim: MappedCluster) -> None:
+    await asyncio.gather(*[put(sim, f"k{number}", SHARDED) for number in range(OBJECTS)])
+
+
+async def keep_busy(sim: MappedCluster) -> None:
+    """No partition of the bucket rests from one look to the next, and few keys change in each."""
+    for turn in count():
+        await asyncio.gather(*[put(sim, f"busy{number}", turn % 9) for number in range(100)])
+        await asyncio.sleep(0.2)
+
+
+@pytest.mark.parametrize("how", ["restarted", "restarted between two looks", "paused"])
+def test_the_first_look_that_hears_a_node_again_knows_all_that_it_has_missed(how: str) -> None:
+    async def main() -> None:
+        async with MappedCluster(3, nodes=6) as sim:
+            await sim.engines[0].create_bucket("b")
+            looker, away = Looker(sim), sim.machines[0]
+            await looker.look(3)
+            sim.pause(away) if how == "paused" else sim.kill(away)
+            await fill(sim)
+            await asyncio.gather(*[put(sim, f"small{number}", 9) for number in range(OBJECTS)])  # no shards: replicas
+            await looker.look(how != "restarted between two looks")
+            sim.resume(away) if how == "paused" else await sim.start_node(away)
+            await asyncio.sleep(3)
+            await asyncio.gather(*[put(sim, f"later{number}", 9) for number in range(100)])
+            await looker.look()
+            assert len(looker.surveyor.stats) == 6 and looker.surveyor.proven_epoch
+            assert sum(looker.inventory.tally.histogram) == 2 * OBJECTS + 100
+            assert how == "paused" or looker.inventory.tally.count(Harm.DAMAGED) > OBJECTS  # a paused one catches up
+
+    run(main, 3)
+
+
+def test_what_is_shown_as_whole_without_a_node_survives_the_loss_of_two_more() -> None:
+    async def main() -> None:
+        async with MappedCluster(4) as sim:
+            await sim.engines[0].create_bucket("b")
+            repaired = Repaired(sim, SETTINGS)
+            await repaired.start("r1")
+            first = await repaired.until(lambda survey: survey.epoch > 0)
+            with meanwhile(keep_busy(sim)):
+                await asyncio.sleep(2)
+                await fill(sim)
+                sim.kill(sim.machines[0])
+                await repaired.until(lambda s: s.epoch > first.epoch and s.objects.full == s.objects.total)
+                await repaired.until(lambda survey: survey.repair.state == "idle")
+                assert (await repaired.map()).next is None
+            repaired.kill("r1")
+            sim.kill(sim.machines[1])
+            sim.kill(sim.machines[2])
+            for number in range(OBJECTS):
+                assert len(await get(sim.engines[0], "b", f"k{number}")) == SHARDED
+
+    run(main, 4)
+
+
+def test_a_look_that_could_not_read_a_partition_proves_nothing_unless_its_owners_are_gone() -> None:
+    def refuse(node: NodeId, request: Request) -> None:
+        if isinstance(request, RegDigests):
+            raise Unreachable("for a moment")
+
+    async def main() -> None:
+        async with MappedCluster(3, nodes=6) as sim:
+            await sim.engines[0].create_bucket("b")
+            looker = Looker(sim)
+            await looker.look(3)
+            for machine in sim.machines[:4]:
+                sim.kill(machine)
+            await sim.start_node(sim.machines[0])
+            await asyncio.sleep(3)
+            answer, looker.calls.instead = looker.calls.instead, refuse
+            await looker.look(2)
+            assert looker.surveyor.proven_epoch == 0
+            looker.calls.instead = answer
+            await looker.look()
+            assert len(looker.surveyor.stats) == 3 and looker.surveyor.proven_epoch == looker.inventory.topology.epoch
+
+    run(main, 3)
