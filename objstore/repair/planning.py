@@ -100,7 +100,7 @@ class Planning:
     ) -> tuple[Target | None, str]:
         """(where it leads, why it must not begin now)."""
         survey = survey_since(self._found[1])
-        if survey is None:
+        if survey is None and not plan.forced:  # all that a survey can have against a plan can be forced
             return None, "the data are looked at again first"
         try:
             to = target(now, plan.changes, leases)

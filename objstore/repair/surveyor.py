@@ -137,7 +137,8 @@ class Surveyor:
             needed = await self._read_registers(counters)
             self._meta_rest = counters if all(look.rests for look in self._meta.values()) else None
             late = await self._ask_all(topology)
-            self.stats = {node: late[node] for node in self.stats if node in late}
+            # Who has restarted meanwhile is left out, and so is back in the next look.
+            self.stats = {n: late[n] for n, early in self.stats.items() if n in late and late[n].boot == early.boot}
             self.inventory.set_cluster(topology, self.stats)
         counters = (topology, {node: (stats.boot, stats.data_changes) for node, stats in self.stats.items()})
         self.listed = True
@@ -203,7 +204,7 @@ class Surveyor:
             try:
                 complete = await self._read_partition(topology, partition, due[partition], digests, parts, needed)
             except ObjstoreError as error:
-                log.debug("survey: registers of partition %d: %s", partition, error)
+                (log.info if look.is_owed else log.debug)("survey: registers of partition %d: %s", partition, error)
                 self._has_failed = True
                 if isinstance(error, StaleEpoch) and topology.map.is_waiting(partition):
                     look.refused_in = topology.epoch
@@ -276,7 +277,7 @@ class Surveyor:
             is_back = not set(answering).issubset(look.heard)  # what he has missed is to be sent soon, busy or not
             look.is_early = not look.due(signature, now) and not is_back
             if signature == look.signature:
-                look.known_at, look.is_owed = now, False
+                look.known_at, look.is_owed, look.heard = now, False, answering
             elif not look.is_early or self._registers.has_many(partition):
                 due[partition] = answering
         self._meta_seen = counters

@@ -187,6 +187,20 @@ def test_what_is_not_safe_any_more_waits_and_can_be_discarded() -> None:
     run(main, 3)
 
 
+@pytest.mark.parametrize("forced", [False, True])
+def test_only_a_forced_one_begins_without_a_survey(forced: bool) -> None:
+    """The node that is to go may be the one whose disk keeps the survey from reading all."""
+
+    async def main() -> None:
+        world = World(a_map())
+        await world.applied(Drain(NodeId("A"), "A"), forced=forced)
+        world.survey = None
+        await world.lead()
+        assert world.now.map.current.epoch == (2 if forced else 1)
+
+    run(main, 3)
+
+
 def test_one_that_has_begun_cannot_be_discarded_but_goes_back_when_it_cannot_begin() -> None:
     async def main() -> None:
         world = World(a_map())

@@ -62,6 +62,32 @@ def test_the_first_look_that_hears_a_node_again_knows_all_that_it_has_missed(how
     run(main, 3)
 
 
+def test_a_restart_in_the_middle_of_a_look_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with MappedCluster(3, nodes=6) as sim:
+            await sim.engines[0].create_bucket("b")
+            looker = Looker(sim)
+            await looker.look(3)
+            read = looker.surveyor._read_registers
+
+            async def slowly(counters: last_read.Counters) -> dict[int, None]:
+                needed = await read(counters)
+                sim.kill(sim.machines[0])
+                await fill(sim)
+                await sim.start_node(sim.machines[0])
+                await asyncio.sleep(3)
+                return needed
+
+            await put(sim, "first", 9)
+            with monkeypatch.context() as patch:
+                patch.setattr(looker.surveyor, "_read_registers", slowly)
+                await looker.look()
+            await looker.look()
+            assert looker.surveyor.proven_epoch and looker.inventory.tally.count(Harm.DAMAGED) >= OBJECTS
+
+    run(main, 3)
+
+
 def test_what_is_shown_as_whole_without_a_node_survives_the_loss_of_two_more() -> None:
     async def main() -> None:
         async with MappedCluster(4) as sim:
