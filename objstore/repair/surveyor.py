@@ -91,7 +91,7 @@ class Surveyor:
 
     @property
     def proven_epoch(self) -> int:
-        """That of the last look; 0 until every partition was read since it began, and since a node came (INV-39)."""
+        """That of the last look; 0 until all partitions were read since the layout changed or a node came (INV-39)."""
         return 0 if any(look.is_owed for look in self._meta.values()) else self._epoch
 
     def hurry(self) -> None:
@@ -116,7 +116,7 @@ class Surveyor:
         return bool(self.stats) and not is_unsure
 
     def _begin(self, topology: Topology, stats: dict[NodeId, NodeStatsReply]) -> None:
-        """Any partition may have objects that lack a shard of a node that is back, or out: none is put off then."""
+        """Any partition may have objects that lack a shard of a node that is back, or out: all are due then."""
         back = {node for node, told in stats.items() if node not in self.stats or self.stats[node].boot != told.boot}
         if back or topology.epoch != self._epoch:
             self.hurry()
