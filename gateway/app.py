@@ -231,7 +231,7 @@ class Gateway:
                 else:
                     asked, looking = begun.asked, begun.looking
                     trace.started, trace.awaits_continue = begun.began, "expect" in asked.headers
-                    self._need_place()
+                    await self._admit()
                     if ORIGIN in asked.headers:
                         trace.cors = await cors.headers_for(self.engine, asked.target, asked.method, asked.headers)
                     response = await self._answer(connection, source, trace, asked, clock.wall_ms(), looking)
@@ -251,9 +251,10 @@ class Gateway:
             trace.mark.request_id = ""
             self.let_go(connection)
 
-    def _need_place(self) -> None:
+    async def _admit(self) -> None:
         if len(self._busy) > self.settings.requests_max:
             raise S3Error("SlowDown")
+        await self.engine.look_for_map()
 
     async def _serve(self, request: web.BaseRequest, trace: Trace) -> web.StreamResponse:
         settings, method = self.settings, request.method
@@ -265,7 +266,7 @@ class Gateway:
         if target.bucket == pages.NAME:
             trace.operation = pages.NAME
             return await pages.answer(method, target.key or "", headers, self.engine, settings, stopping=self.draining)
-        self._need_place()
+        await self._admit()
         if target.bucket is None and sts.is_for_sts(method, target, headers):
             with self._stranger():
                 return await answer_sts(request, trace, target, headers, settings, self._callers)

@@ -67,6 +67,9 @@ class Engine(Protocol):
     async def reach(self) -> Reach:
         """Why reads and writes would fail now: found out, not assumed."""
 
+    async def look_for_map(self) -> None:
+        """Before a request, so that it is not refused for want of a cluster map that has just been published."""
+
     async def create_bucket(
         self, name: str, *, owner: str = "", versioning: str = "", config: Mapping[str, bytes] | None = None
     ) -> BucketInfo: ...

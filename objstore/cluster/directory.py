@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from math import inf
 from types import MappingProxyType
 
@@ -38,6 +39,7 @@ WATCH_S = 20.0
 RETRY_S = 0.5  # after the coordinator did not answer
 PAUSE_S = 0.05  # between two reads of what changes often, so that many changes are read at once
 AMNESTY_S = 10.0
+LOOK_S = 1.0
 
 
 class Directory:
@@ -106,6 +108,17 @@ class Directory:
             self._refreshing = asyncio.create_task(self._read_all(), name="directory refresh")
             self._refreshing.add_done_callback(lambda task: task.cancelled() or task.exception())  # somebody looked
         await asyncio.shield(self._refreshing)
+
+    async def look_for_map(self) -> None:
+        """While there is none: take one that was published before this call, though the watch has not told of it yet.
+        Raises nothing and waits LOOK_S at most; not at all for a coordinator that is known to be away."""
+        if self.topology is not None or self.problem:
+            return
+        with suppress(ObjstoreError, TimeoutError):
+            async with asyncio.timeout(LOOK_S):
+                await self.refresh()
+                if self.topology is None:  # that read may have begun before this call
+                    await self.refresh()
 
     def offer(self, raw: bytes) -> None:
         """A map that another process has seen: taken if it is later than ours."""

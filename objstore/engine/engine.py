@@ -135,6 +135,7 @@ class Engine(Operations):
         super().__init__(registers, self._writer, self._reader, clock, random, usage)
         self._reachability = Reachability(peers, clock)
         self.reach = self._reachability.check
+        self.look_for_map = peers.directory.look_for_map
 
     async def close(self) -> None:
         await self._reachability.close()

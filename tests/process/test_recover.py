@@ -10,6 +10,7 @@ from typing import Any
 
 import boto3
 import pytest
+from botocore.config import Config
 
 from objstore.testing.s3client import S3Client
 from tests.process.conftest import Objstore
@@ -69,6 +70,7 @@ class Upload:
         return b"".join(self._parts[number] for number in (1, 2))
 
     def _s3(self) -> Any:
+        """Without retries: when `recover` says that requests are answered, the first one is."""
         state = state_of(self._tmp_path)
         return boto3.client(
             "s3",
@@ -76,6 +78,7 @@ class Upload:
             aws_access_key_id=state.access_key,
             aws_secret_access_key=state.secret_key,
             region_name=state.region,
+            config=Config(retries={"total_max_attempts": 1}),
         )
 
 

@@ -50,6 +50,9 @@ class MemoryEngine(Operations):
     async def reach(self) -> Reach:
         return Reach()
 
+    async def look_for_map(self) -> None:
+        """It needs none."""
+
 
 class _Random:
     def bytes(self, length: int) -> bytes:

@@ -12,7 +12,7 @@ import pytest
 
 from objstore.cluster.bootstrap import first_map
 from objstore.cluster.directory import AMNESTY_S, Directory
-from objstore.cluster.port import MAP_KEY, NODES
+from objstore.cluster.port import MAP_KEY, NODES, Entry
 from objstore.cluster.store import CoordinatorStore
 from objstore.model.cluster import ClusterMap, ErasureCode, NodeLease, encode_lease, encode_map
 from objstore.model.errors import Unavailable
@@ -74,6 +74,62 @@ def run(body: Callable[[World], Awaitable[None]]) -> None:
         await body(world)
         await world.directory.close()
 
+    asyncio.run(main())
+
+
+class Lagging(LocalCoordinator):
+    """What it has read is on its way until `arrives` is set."""
+
+    def __init__(self) -> None:
+        super().__init__(CoordinatorStore(), ManualClock())
+        self.reads = 0
+        self.arrives = asyncio.Event()
+        self.arrives.set()
+
+    async def range(self, prefix: str) -> tuple[list[Entry], int]:
+        found = await super().range(prefix)
+        self.reads += 1
+        await self.arrives.wait()
+        return found
+
+
+def test_a_look_finds_a_first_map_that_was_published_before_it() -> None:
+    async def main() -> None:
+        coordinator = Lagging()
+        directory = Directory(coordinator, ManualClock(), with_nodes=False)
+        await directory.refresh()
+        coordinator.arrives.clear()
+        early = asyncio.create_task(directory.look_for_map())
+        await until(lambda: coordinator.reads == 2, "a read that finds no map")
+        await coordinator.put(MAP_KEY, encode_map(make_map()))
+        asyncio.get_running_loop().call_soon(coordinator.arrives.set)
+        await directory.look_for_map()
+        assert directory.topology is not None
+        await early
+        reads = coordinator.reads
+        await directory.look_for_map()
+        assert coordinator.reads == reads
+
+    asyncio.run(main())
+
+
+def test_a_look_for_the_map_ends_without_a_coordinator(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        coordinator = Lagging()
+        directory = Directory(coordinator, ManualClock(), with_nodes=False)
+        await directory.refresh()
+        coordinator.away = True
+        await directory.look_for_map()
+        coordinator.away = False
+        await directory.look_for_map()
+        assert coordinator.reads == 1  # it was known to be away
+        await directory.refresh()
+        coordinator.arrives.clear()
+        await directory.look_for_map()  # it hangs
+        assert directory.topology is None and coordinator.reads == 3
+        await directory.close()
+
+    monkeypatch.setattr("objstore.cluster.directory.LOOK_S", 0.01)
     asyncio.run(main())
 
 
