@@ -147,6 +147,8 @@ class S3Error(Exception):
         self.headers = dict(headers or {})
         if entry.status == 503:
             self.headers.setdefault("Retry-After", str(RETRY_AFTER_S))
+            # The only advice that boto3 takes, in ms. Without it all of its tries fall within 0.15 s.
+            self.headers.setdefault("x-amz-retry-after", str(1000 * RETRY_AFTER_S))
         super().__init__(self.message)
 
 

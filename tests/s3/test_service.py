@@ -6,12 +6,15 @@ import asyncio
 import hashlib
 import logging
 import threading
+import time
 from base64 import b64encode
 from collections.abc import AsyncIterator, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from botocore.exceptions import ClientError
 
 from gateway.handlers.downloads import WRITE_BYTES
 from gateway.port import Engine
@@ -20,6 +23,7 @@ from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo
 from objstore.model import errors
 from objstore.ports import Buffer
+from tests.s3.conftest import Endpoint, make_client
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.test_unparsed import eventually
@@ -112,6 +116,17 @@ def test_a_read_that_cannot_begin_is_a_clean_error(error: Exception, status: int
         assert (answer.status, answer.code) == (status, code)
         assert ("retry-after" in answer.headers) is (status == 503)
         assert wire.request("HEAD", "/bucket/k").status == 200  # and the connection lives on
+
+
+def test_boto3_pauses_for_a_second_after_a_503(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+    monkeypatch.setattr("botocore.endpoint.time", SimpleNamespace(**vars(time) | {"sleep": pauses.append}))
+    with serving(BreakingEngine(0, errors.QuorumLost("shards are gone"))) as (gateway, wire):
+        wire.request("PUT", "/bucket/k", bytes(SIZE))
+        s3 = make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY), retries={"mode": "standard"})
+        with closing(s3), pytest.raises(ClientError, match="ServiceUnavailable"):
+            s3.get_object(Bucket="bucket", Key="k")
+    assert pauses == [1.0, 1.0]
 
 
 def test_an_unforeseen_error_is_logged_under_its_request_id(caplog: pytest.LogCaptureFixture) -> None:
