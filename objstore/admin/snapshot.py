@@ -209,7 +209,7 @@ def _reasons(
         reasons.append(Reason("METADATA_SYNC", f"metadata move to layout {cluster_map.next.epoch}: {progress}"))
     reasons += machine_reasons(seen.nodes, (*seen.gateways, *seen.repairers), seen.clocks)
     reasons += _notify_reasons(seen.survey, seen.at_ms)
-    return reasons + _repairer_reasons(seen, repairers) + _view_reasons(seen, cluster_map)
+    return reasons + _repairer_reasons(seen, repairers) + _view_reasons(seen, cluster_map, nodes)
 
 
 def _is_awaited(node: Node, seen: Observation) -> bool:
@@ -352,7 +352,7 @@ def _do_not_answer(names: list[str]) -> str:
     return f"{' '.join(names)} {'does' if len(names) == 1 else 'do'} not answer"
 
 
-def _view_reasons(seen: Observation, cluster_map: ClusterMap) -> list[Reason]:
+def _view_reasons(seen: Observation, cluster_map: ClusterMap, nodes: list[NodeStatus]) -> list[Reason]:
     """Whether the survey is about now."""
     reasons = []
     survey = seen.survey
@@ -367,6 +367,8 @@ def _view_reasons(seen: Observation, cluster_map: ClusterMap) -> list[Reason]:
         reasons.append(Reason("VIEW_STALE", text))
     elif survey.epoch != cluster_map.newest.epoch or survey.as_of_ms < changed_ms:
         reasons.append(Reason("VIEW_STALE", "the repairer has not looked at the data since the last change of nodes"))
+    elif names := " ".join(node.name for node in nodes if node.state == "up" and node.id in survey.unheard):
+        reasons.append(Reason("VIEW_STALE", f"the repairer had no answer from {names} when it last looked at the data"))
     return reasons
 
 

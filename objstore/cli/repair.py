@@ -19,8 +19,7 @@ from objstore.cli.connect import Access, add_cluster_flags, connected
 from objstore.cli.lookup import object_of, serving
 from objstore.cli.main import EXIT_DEGRADED, EXIT_TIMED_OUT
 from objstore.cli.values import duration
-from objstore.cluster.port import REPAIR_CONTROL_KEY
-from objstore.cluster.surveys import need_survey, read_leader, read_survey
+from objstore.cluster.surveys import give_order, need_survey, read_leader, read_survey
 from objstore.config.kinds import BANDWIDTH
 from objstore.model.errors import InvalidRequest
 from objstore.model.survey import (
@@ -28,8 +27,6 @@ from objstore.model.survey import (
     FailedItem,
     RepairControl,
     Survey,
-    decode_control,
-    encode_control,
 )
 
 _FOLLOWS_S = 6.0  # how long is waited for a repairer to follow an order
@@ -144,20 +141,6 @@ def _failed_line(item: FailedItem) -> str:
 # --- orders ------------------------------------------------------------------------------------------------------
 
 
-async def _order(access: Access, change: Callable[[RepairControl], RepairControl]) -> RepairControl:
-    """Change what is ordered, however many do so at once."""
-    while True:
-        entry = await access.coordinator.get(REPAIR_CONTROL_KEY)
-        try:
-            before = decode_control(entry.value) if entry is not None else RepairControl()
-        except msgspec.DecodeError:
-            before = RepairControl()  # of another version, or damaged: every repairer ignores it
-        after = change(msgspec.structs.replace(before, orders=before.orders + 1))
-        expected = entry.revision if entry is not None else 0
-        if await access.coordinator.put(REPAIR_CONTROL_KEY, encode_control(after), expected=expected) is not None:
-            return after
-
-
 async def _followed(access: Access, order: RepairControl, said: str) -> int:
     """Wait until the leader reports that it follows."""
     deadline = time.monotonic() + _FOLLOWS_S
@@ -183,7 +166,7 @@ async def _pause(arguments: argparse.Namespace, access: Access) -> int:
     else:
         fields = {"paused": True, "until_ms": until_ms}
         what = "repair is paused"
-    order = await _order(access, lambda control: msgspec.structs.replace(control, **fields))
+    order = await give_order(access.coordinator, lambda control: msgspec.structs.replace(control, **fields))
     return await _followed(access, order, f"{what} {how_long}")
 
 
@@ -191,7 +174,7 @@ async def _resume(arguments: argparse.Namespace, access: Access) -> int:
     fields: dict[str, int | bool] = {"rebalance_paused": False, "rebalance_until_ms": 0}
     if not arguments.rebalance:
         fields |= {"paused": False, "until_ms": 0}
-    order = await _order(access, lambda control: msgspec.structs.replace(control, **fields))
+    order = await give_order(access.coordinator, lambda control: msgspec.structs.replace(control, **fields))
     return await _followed(access, order, "resumed")
 
 
@@ -204,7 +187,7 @@ async def _now(arguments: argparse.Namespace, access: Access) -> int:
         if not blobs:
             print(f"{arguments.object} is small: it lives in the metadata, whose replicas are brought up to date")
             return 0
-    order = await _order(access, lambda it: msgspec.structs.replace(it, now=it.orders, first=blobs))
+    order = await give_order(access.coordinator, lambda it: msgspec.structs.replace(it, now=it.orders, first=blobs))
     what = arguments.object or "everything that waits or failed"
     paused = " as soon as it is not paused" if order.pauses(time.time_ns() // 1_000_000) else ""
     return await _followed(access, order, f"{what} is tried at once{paused}")
@@ -216,7 +199,7 @@ async def _budget(arguments: argparse.Namespace, access: Access) -> int:
         print(f"{text.budget(repair.budget)}" + (f"; {repair.throttle}" if repair.throttle else ""))
         return 0
     budget = parse_budget(arguments.rate)
-    order = await _order(access, lambda control: msgspec.structs.replace(control, budget=budget))
+    order = await give_order(access.coordinator, lambda control: msgspec.structs.replace(control, budget=budget))
     return await _followed(access, order, f"the budget is {'as configured' if budget is None else text.budget(budget)}")
 
 

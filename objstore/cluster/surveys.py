@@ -1,16 +1,25 @@
-"""The repairers' view of the data, as the coordinator keeps it and as it holds now that its writer may be gone."""
+"""The repairers' view of the data, as it holds now that its writer may be gone; and orders to them."""
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 import msgspec
 
 from objstore.cluster.known import leases_of
-from objstore.cluster.port import REPAIR_LEADER_KEY, REPAIRERS, SURVEY_KEY, Coordinator
+from objstore.cluster.port import REPAIR_CONTROL_KEY, REPAIR_LEADER_KEY, REPAIRERS, SURVEY_KEY, Coordinator
 from objstore.model.cluster import GatewayLease
 from objstore.model.errors import Unavailable
-from objstore.model.survey import Survey, as_led, decode_survey, leader_of
+from objstore.model.survey import (
+    RepairControl,
+    Survey,
+    as_led,
+    decode_control,
+    decode_survey,
+    encode_control,
+    leader_of,
+)
 
 log = logging.getLogger(__name__)
 
@@ -34,6 +43,20 @@ async def need_survey(coordinator: Coordinator) -> Survey:
     if survey is None:
         raise Unavailable("no repairer has looked at the data yet; is one running? see: objstore status")
     return survey
+
+
+async def give_order(coordinator: Coordinator, change: Callable[[RepairControl], RepairControl]) -> RepairControl:
+    """Change what is ordered, however many do so at once."""
+    while True:
+        entry = await coordinator.get(REPAIR_CONTROL_KEY)
+        try:
+            before = decode_control(entry.value) if entry is not None else RepairControl()
+        except msgspec.DecodeError:
+            before = RepairControl()  # of another version, or damaged: every repairer ignores it
+        after = change(msgspec.structs.replace(before, orders=before.orders + 1))
+        expected = entry.revision if entry is not None else 0
+        if await coordinator.put(REPAIR_CONTROL_KEY, encode_control(after), expected=expected) is not None:
+            return after
 
 
 async def read_leader(coordinator: Coordinator) -> str:

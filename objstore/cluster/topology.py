@@ -16,7 +16,7 @@ from dataclasses import dataclass
 import msgspec
 
 from objstore.cluster.port import MAP_KEY, NODES, PLAN_KEY, Coordinator
-from objstore.cluster.surveys import read_survey
+from objstore.cluster.surveys import give_order, read_survey
 from objstore.model.cluster import ClusterMap, NodeLease, decode_map, decode_node_lease
 from objstore.model.errors import Conflict, InvalidRequest, Unavailable
 from objstore.model.ids import NodeId
@@ -140,15 +140,15 @@ async def apply(coordinator: Coordinator, seen: Outlook, *, forced: bool) -> Non
 
 
 async def fresh(coordinator: Coordinator, seen: Outlook, within_s: float = FRESH_WITHIN_S) -> Outlook:
-    """With a survey whose look ended after this call, or none: then nobody looks at the data.
+    """With a survey that counts all that was acknowledged before this call (INV-39), or none: then nobody looks.
 
-    By its stamp having changed, not by its age: the clocks of two machines say nothing about each other."""
-    stamp = seen.survey.as_of_ms if seen.survey is not None else None
+    By an order that changes nothing, not by its age: the clocks of two machines say nothing about each other."""
+    order = (await give_order(coordinator, lambda control: control)).orders
     loop = asyncio.get_running_loop()
     deadline = loop.time() + within_s
     while loop.time() < deadline:
         survey = await read_survey(coordinator)
-        if survey is not None and survey.as_of_ms != stamp and survey.epoch == seen.map.newest.epoch:
+        if survey is not None and survey.read_for >= order and survey.epoch == seen.map.newest.epoch:
             return _with_survey(seen, survey)
         await asyncio.sleep(_TICK_S)
     return _with_survey(seen, None)

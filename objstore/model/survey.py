@@ -154,6 +154,8 @@ class Survey(msgspec.Struct, frozen=True):
     notify: list[TargetReport] = []  # by name
     lifecycle: LifecycleProgress | None = None  # None: not known
     returning: Returning = Returning()
+    read_for: int = 0  # all that was acknowledged before this order (RepairControl.orders) is counted
+    unheard: list[str] = []  # ids of members with a share that did not answer
     format: int = 1
     ahead_ms: int = 0  # all times here are by a clock that is so much ahead of the nodes'; known to who reads: `as_led`
 
@@ -197,7 +199,7 @@ class RepairControl(msgspec.Struct, frozen=True):
     rebalance_paused: bool = False
     rebalance_until_ms: int = 0
     budget: Budget | None = None  # None: as configured
-    orders: int = 0  # rises with every order of any kind
+    orders: int = 0  # rises with every order of any kind; after each, all that has changed is read
     now: int = 0  # the newest order to try everything at once
     first: list[str] = []  # ids of blobs, in hex, that this order is about; none = all
     format: int = 1

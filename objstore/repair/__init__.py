@@ -7,6 +7,7 @@ transition  from one view to the next: fence, sync, switch                      
 trickle     ... in small pages, while clients are under way
 planning    what operators have planned of members; remembering: the map, for a coordinator that lost it
 surveyor    what nodes hold and registers refer to, read incrementally; last_read: what is due
+proof       ... and when all was read, so that a node may be taken away on its word          (INV-39)
 following   ... of registers, as nodes tell what changed; fragment_survey: ... of fragments
 reading     registers as repair reads them, and what they mean: a record
 inventory   all of it kept, joined and judged; holdings: by node; redundancy: the counting           pure

@@ -16,6 +16,7 @@ from objstore.repair.inventory import Inventory
 from objstore.repair.orders import Orders
 from objstore.repair.pace import Pace
 from objstore.repair.parking import Parked
+from objstore.repair.proof import Proof
 from objstore.repair.redundancy import can_lose, totals
 from objstore.repair.report import Ledger, Situation
 from objstore.repair.tally import Harm
@@ -28,6 +29,8 @@ class Picture:
     as_of_ms: int
     began: float  # the same moment on our own clock
     epoch: int  # as `Survey.epoch`
+    read_for: int  # as `Survey.read_for`
+    unheard: list[str]  # as `Survey.unheard`
     generation: int  # of the inventory; -1: not every member that answers has told what it holds
     objects: ObjectCounts
     can_lose: int
@@ -51,7 +54,7 @@ class Picture:
 
 
 def take_picture(
-    inventory: Inventory, began: float, as_of_ms: int, *, epoch: int, listed: bool, told: Callable[[NodeId], bool]
+    inventory: Inventory, began: float, as_of_ms: int, *, proof: Proof, listed: bool, told: Callable[[NodeId], bool]
 ) -> Picture:
     """listed: every member that answers has told what it holds. told: a member has, and nothing changed since."""
     placed = set(inventory.topology.map.newest.layout.nodes)
@@ -64,7 +67,9 @@ def take_picture(
     return Picture(
         as_of_ms=as_of_ms,
         began=began,
-        epoch=epoch,
+        epoch=proof.epoch,
+        read_for=proof.order,
+        unheard=sorted(placed.difference(inventory.live)),
         generation=inventory.generation if listed else -1,
         objects=ObjectCounts(*totals(histogram, code)),
         can_lose=can_lose(histogram, code, len(placed.intersection(inventory.live))),
@@ -118,6 +123,8 @@ class Account:
             moved_bytes=ledger.written["rebalance"],
             repaired_objects=situation.restored,
             damaged_parts=picture.damaged_parts,
+            read_for=picture.read_for,
+            unheard=picture.unheard,
         )
 
     def situation(

@@ -50,7 +50,6 @@ class RegistersRead(LastRead):
     digest: tuple[int, int] | None = None  # of what is loaded; None: nobody knows
     suspects: dict[bytes, bytes] = field(default_factory=dict)  # key -> newest ballot that somebody lacked
     is_early: bool = False  # for a reading of all of it; what is known to have changed may be read
-    is_owed: bool = True  # it was not read since a node came back or the layout changed
     is_guessed: bool = False  # owners count as lagging only because they were not heard before
     heard: tuple[NodeId, ...] = ()  # owners that answered in the last look
     known_at: float = float("-inf")  # what is loaded is not older: a majority said so then

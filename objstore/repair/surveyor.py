@@ -31,6 +31,7 @@ from objstore.repair.following import Digest, FollowedRegisters, Part, evened, t
 from objstore.repair.fragment_survey import FragmentSurvey
 from objstore.repair.inventory import Inventory
 from objstore.repair.last_read import Counters, RegistersRead, moved
+from objstore.repair.proof import Proof
 from objstore.repair.reading import StateOf, read_record, scan_states
 from objstore.repair.slices import give_way, has_time
 from objstore.wire.messages import (
@@ -75,6 +76,7 @@ class Surveyor:
         self.disputes: dict[int, list[Dispute]] = {}
         self.rests = False  # the last look found all as it was read before
         self.known_at = float("-inf")  # of no partition is anything older loaded; -inf: not all were read yet
+        self.proof = Proof()
         self._calls = calls
         self._clock = clock
         self._meta: dict[int, RegistersRead] = {}
@@ -82,17 +84,11 @@ class Surveyor:
         self._registers = FollowedRegisters(calls)
         self._large = asyncio.Semaphore(LARGE_AT_ONCE)
         self._put_off: set[int] = set()  # partitions that the last look has left for the next one
-        self._epoch = 0  # of the last look
         self._has_failed = False  # registers of some partition could not be read in this look
         # Counters under which all was read, of registers and of fragments.
         self._meta_rest: Counters | None = None
         self._data_rest: Counters | None = None
         self._meta_seen: Counters | None = None  # under which every partition was last looked at
-
-    @property
-    def proven_epoch(self) -> int:
-        """That of the last look; 0 until all partitions were read since the layout changed or a node came (INV-39)."""
-        return 0 if any(look.is_owed for look in self._meta.values()) else self._epoch
 
     def hurry(self) -> None:
         """The next look reads whatever has changed, partitions that change all the time too."""
@@ -104,26 +100,28 @@ class Surveyor:
         """Its disputes, as far as they could be: the next look reads it."""
         self._meta[partition].is_waiting = False
 
-    async def look(self, topology: Topology) -> bool:
-        """False: it is not to be shown. Either no member answers, so it says nothing of the data. Or it is the first,
+    async def look(self, topology: Topology, order: int = 0) -> bool:
+        """`order`: the newest that operators have given (`RepairControl.orders`).
+
+        False: it is not to be shown. Either no member answers, so it says nothing of the data. Or it is the first,
         and lacks a partition; or replicas differ, and only the next look tells a write on its way from a missed one."""
         is_first, self._has_failed = not self.stats, False
-        self._begin(topology, await self._ask_all(topology))
+        self._begin(topology, await self._ask_all(topology), order)
         with following.listening(self.stats, self._registers.listen, self._fragments.listen, self._ask):
             await self._read(topology)
         self.complete = True
         is_unsure = is_first and (self._has_failed or any(look.suspects for look in self._meta.values()))
         return bool(self.stats) and not is_unsure
 
-    def _begin(self, topology: Topology, stats: dict[NodeId, NodeStatsReply]) -> None:
+    def _begin(self, topology: Topology, stats: dict[NodeId, NodeStatsReply], order: int) -> None:
         """Any partition may have objects that lack a shard of a node that is back, or out: all are due then."""
         back = {node for node, told in stats.items() if node not in self.stats or self.stats[node].boot != told.boot}
-        if back or topology.epoch != self._epoch:
+        if self.proof.begin(topology.epoch, topology.map.partitions, order, is_back=bool(back)):
             self.hurry()
             self._meta_rest = self._meta_seen = None
             for look in self._meta.values():
-                look.is_owed, look.heard = True, tuple(node for node in look.heard if node not in back)
-        self.stats, self._epoch = stats, topology.epoch
+                look.heard = tuple(node for node in look.heard if node not in back)
+        self.stats = stats
 
     async def _read(self, topology: Topology) -> None:
         self.inventory.set_cluster(topology, self.stats)
@@ -204,7 +202,8 @@ class Surveyor:
             try:
                 complete = await self._read_partition(topology, partition, due[partition], digests, parts, needed)
             except ObjstoreError as error:
-                (log.info if look.is_owed else log.debug)("survey: registers of partition %d: %s", partition, error)
+                level = logging.INFO if self.proof.awaits(partition) else logging.DEBUG
+                log.log(level, "survey: registers of partition %d: %s", partition, error)
                 self._has_failed = True
                 if isinstance(error, StaleEpoch) and topology.map.is_waiting(partition):
                     look.refused_in = topology.epoch
@@ -213,9 +212,10 @@ class Surveyor:
             look.signature, look.at = look.seen if complete else None, now
             look.took_s = self._clock.monotonic() - began
             if self._is_majority(topology, partition, [n for n in due[partition] if (n, partition) in digests]):
-                look.known_at, look.is_owed = now, False
+                look.known_at = now
+                self.proof.note_read(partition)
             elif not self._is_majority(topology, partition, due[partition]):
-                look.is_owed = False  # no more can be known before a node is back
+                self.proof.note_read(partition)  # no more can be known before a node is back
 
         await in_parallel(WIDTH, due, one)
         self.known_at = max(self.known_at, min(look.known_at for look in self._meta.values()))
@@ -277,7 +277,8 @@ class Surveyor:
             is_back = not set(answering).issubset(look.heard)  # what he has missed is to be sent soon, busy or not
             look.is_early = not look.due(signature, now) and not is_back
             if signature == look.signature:
-                look.known_at, look.is_owed, look.heard = now, False, answering
+                look.known_at, look.heard = now, answering
+                self.proof.note_read(partition)
             elif not look.is_early or self._registers.has_many(partition):
                 due[partition] = answering
         self._meta_seen = counters

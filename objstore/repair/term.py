@@ -300,12 +300,12 @@ class Term:
                 topology = self._directory.topology
                 if topology is not None and topology.code == self._map.code:
                     began, began_ms = self._clock.monotonic(), self._clock.wall_ms()  # later changes may be missed
-                    if await self._surveyor.look(topology):
+                    if await self._surveyor.look(topology, self._orders.followed):
                         self._picture = take_picture(
                             self._inventory,
                             began,
                             began_ms,
-                            epoch=self._surveyor.proven_epoch,
+                            proof=self._surveyor.proof,
                             listed=self._surveyor.listed,
                             told=self._surveyor.has_told_all,
                         )

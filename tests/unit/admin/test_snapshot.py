@@ -120,6 +120,7 @@ NOT_HEALTHY: dict[str, tuple[Observation, str, str]] = {
     "an old survey": (with_survey(as_of_ms=NOW - VIEW_FRESH_MS - 1), "DEGRADED", "VIEW_STALE"),
     "a very old survey": (with_survey(as_of_ms=NOW - VIEW_LOST_MS - 1), "UNKNOWN", "VIEW_STALE"),
     "a survey of another layout": (with_survey(epoch=0), "DEGRADED", "VIEW_STALE"),
+    "a survey that did not hear a node": (with_survey(unheard=[lease(0).id]), "DEGRADED", "VIEW_STALE"),
     "a survey from before a node started": (
         changed(nodes=(*HEALTHY.nodes[1:], msgspec.structs.replace(lease(0), started_ms=NOW - 100))),
         "DEGRADED",

@@ -8,17 +8,21 @@ from __future__ import annotations
 import asyncio
 from itertools import count
 
+import msgspec
 import pytest
 
+from objstore.cluster import topology
+from objstore.cluster.surveys import give_order
 from objstore.engine.tasks import meanwhile
 from objstore.model.errors import Unreachable
 from objstore.model.ids import NodeId
 from objstore.repair import last_read
+from objstore.repair.proof import Proof
 from objstore.repair.tally import Harm
 from objstore.wire.messages import RegDigests, Request
 from tests.sim.loop import run
 from tests.unit.repair.looker import Looker, put
-from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, get
+from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, get, machine_of
 
 SHARDED = 50_000
 OBJECTS = 40
@@ -55,7 +59,7 @@ def test_the_first_look_that_hears_a_node_again_knows_all_that_it_has_missed(how
             await asyncio.sleep(3)
             await asyncio.gather(*[put(sim, f"later{number}", 9) for number in range(100)])
             await looker.look()
-            assert len(looker.surveyor.stats) == 6 and looker.surveyor.proven_epoch
+            assert len(looker.surveyor.stats) == 6 and looker.surveyor.proof.epoch
             assert sum(looker.inventory.tally.histogram) == 2 * OBJECTS + 100
             assert how == "paused" or looker.inventory.tally.count(Harm.DAMAGED) > OBJECTS  # a paused one catches up
 
@@ -83,7 +87,7 @@ def test_a_restart_in_the_middle_of_a_look_is_noticed(monkeypatch: pytest.Monkey
                 patch.setattr(looker.surveyor, "_read_registers", slowly)
                 await looker.look()
             await looker.look()
-            assert looker.surveyor.proven_epoch and looker.inventory.tally.count(Harm.DAMAGED) >= OBJECTS
+            assert looker.surveyor.proof.epoch and looker.inventory.tally.count(Harm.DAMAGED) >= OBJECTS
 
     run(main, 3)
 
@@ -127,9 +131,52 @@ def test_a_look_that_could_not_read_a_partition_proves_nothing_unless_its_owners
             await asyncio.sleep(3)
             answer, looker.calls.instead = looker.calls.instead, refuse
             await looker.look(2)
-            assert looker.surveyor.proven_epoch == 0
+            assert looker.surveyor.proof.epoch == 0
             looker.calls.instead = answer
             await looker.look()
-            assert len(looker.surveyor.stats) == 3 and looker.surveyor.proven_epoch == looker.inventory.topology.epoch
+            assert len(looker.surveyor.stats) == 3 and looker.surveyor.proof.epoch == looker.inventory.topology.epoch
 
     run(main, 3)
+
+
+def test_who_is_about_to_stop_nodes_hears_of_objects_that_went_without_a_shard_just_now() -> None:
+    async def main() -> None:
+        async with MappedCluster(3, nodes=6) as sim:
+            await sim.engines[0].create_bucket("b")
+            repaired, coordinator = Repaired(sim, SETTINGS), sim.coordinator("")
+            await repaired.start("r1")
+            await give_order(coordinator, lambda control: msgspec.structs.replace(control, paused=True))
+            await repaired.until(lambda survey: survey.epoch > 0)
+            with meanwhile(keep_busy(sim)):
+                await asyncio.sleep(2)
+                sim.network.blocked.add(("gateway1", sim.machines[0].name))  # the repairer hears all
+                await put(sim, "short of a shard", SHARDED)
+                sim.network.blocked.clear()
+                seen = await topology.fresh(coordinator, await topology.look(coordinator))
+            assert seen.survey is not None and seen.survey.can_lose == 1
+            assert sum(held.missing for held in seen.survey.nodes.values()) == 1
+
+    run(main, 3)
+
+
+def test_a_survey_says_whom_it_has_not_heard_also_where_no_object_misses_him() -> None:
+    async def main() -> None:
+        async with MappedCluster(3) as sim:
+            repaired = Repaired(sim, SETTINGS)
+            await repaired.start("r1")
+            await repaired.until(lambda survey: survey.epoch > 0 and not survey.unheard)
+            sim.network.blocked.add(("r1", sim.machines[0].name))
+            survey = await repaired.until(lambda survey: bool(survey.unheard))
+            assert [machine_of(sim, node) for node in survey.unheard] == [sim.machines[0]]
+
+    run(main, 3)
+
+
+def test_orders_that_keep_coming_do_not_keep_the_first_waiting() -> None:
+    proof = Proof()
+    assert proof.begin(1, 2, 7, is_back=False)
+    proof.note_read(0)
+    assert not proof.begin(1, 2, 8, is_back=False) and (proof.epoch, proof.order) == (0, 0)
+    proof.note_read(1)
+    assert (proof.epoch, proof.order) == (1, 7)
+    assert proof.begin(1, 2, 9, is_back=False) and (proof.epoch, proof.order) == (1, 7)  # status stays as it is
