@@ -4,8 +4,8 @@ Parts never contend with each other. A Complete lists an *attempt* in the object
 in the upload's register under it; the attempt's id is the operation that commits the object, and whoever finds it can
 finish it. Before another attempt or an abort takes its place it is taken off the list, and one that is not listed
 cannot commit: so at most one attempt ever makes the object, and an upload that says `aborted` never made one (INV-9).
-Blobs of parts are collected only after the upload has ended, so a part that is uploaded again never takes away bytes
-that a concurrent Complete has chosen. Long after its end an upload is forgotten: an id that is not there any more
+What a part has named is collected only after the upload has ended, so a part that is uploaded again never takes away
+bytes that a concurrent Complete has chosen. Long after its end an upload is forgotten: an id that is not there any more
 means the same as one that has ended (NoSuchUpload), and comes never back.
 """
 
@@ -21,7 +21,7 @@ import msgspec
 from objstore.engine.announcing import announcement
 from objstore.engine.buckets import Buckets
 from objstore.engine.infos import info_of
-from objstore.engine.keystate import attempt_of, made_by, state_of, turned, with_attempt, without_attempts
+from objstore.engine.keystate import attempt_of, born_of, made_by, state_of, turned, with_attempt, without_attempts
 from objstore.engine.objects import BecameVersioned, Objects
 from objstore.engine.sealing import Unseal
 from objstore.engine.tasks import both, meanwhile
@@ -32,7 +32,7 @@ from objstore.engine.types import (
     WriteCondition,
 )
 from objstore.engine.uploads import Uploads, no_upload, parse_id
-from objstore.engine.uploadstate import ENDED, ended_as, part_key, upload_key
+from objstore.engine.uploadstate import ENDED, ended_as, listing_of_part, part_key, upload_key
 from objstore.engine.uses import Storing
 from objstore.engine.writing import BlobWriter
 from objstore.model import bucketconfig, limits, notification
@@ -138,7 +138,7 @@ class Multipart:
             raise
         now = self._clock.wall_ms()
         part = PartState(number, size, stored.md5.hex(), now, headers, stored.blobs, key=key.encode())
-        await self._registers.change(part_key(bucket.id, upload, number), _replace_part(part))
+        await self._registers.change(part_key(bucket.id, upload, number), _replace_part(part), born=born_of(part.blobs))
         # if either has ended meanwhile the part does not count
         await both(self._uploads.open_state(bucket.id, key, upload), self._buckets.still(bucket_name, bucket.id))
         return PartInfo(number, size, part.etag, now, headers, state.sealed)
@@ -387,7 +387,6 @@ def _replace_part(part: PartState) -> Callable[[bytes], Outcome]:
     def change(body: bytes) -> Outcome:
         old = decode(body, PartState) if body else None
         retired = (*old.retired, *(Retired(blob, part.modified_ms) for blob in old.blobs)) if old else ()
-        new = msgspec.structs.replace(part, retired=retired)
-        return Outcome(b"", encode(new), encode(ListEntry(part.size, part.etag, part.modified_ms)))
+        return Outcome(b"", encode(msgspec.structs.replace(part, retired=retired)), listing_of_part(part))
 
     return change

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from objstore.model.ids import BucketId
-from objstore.model.records import RegisterKey, Space, UploadState, part_name, upload_name
+from objstore.model.manifest import BlobRef
+from objstore.model.records import ListEntry, PartState, RegisterKey, Space, UploadState, encode, part_name, upload_name
 
 ENDED = ("completed", "aborted")
 
@@ -16,6 +17,15 @@ def upload_key(bucket: BucketId, key: bytes, upload: bytes) -> RegisterKey:
 
 def part_key(bucket: BucketId, upload: bytes, number: int) -> RegisterKey:
     return RegisterKey(bucket, Space.PART, part_name(upload, number))
+
+
+def listing_of_part(part: PartState) -> bytes:
+    return encode(ListEntry(part.size, part.etag, part.modified_ms))
+
+
+def blobs_of_part(part: PartState) -> tuple[BlobRef, ...]:
+    """Also those that were replaced: a Complete that is under way may have chosen them."""
+    return (*part.blobs, *(old.blob for old in part.retired))
 
 
 def ended_as(state: UploadState, becomes: str, now_ms: int) -> UploadState:

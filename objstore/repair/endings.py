@@ -4,6 +4,8 @@
               long after it had ended. Nobody writes a part before having seen the upload open, so of a part that
               exists the upload was open once: empty means ended. Ids are never used again. Whose blobs the object
               took is then seen in the object's own register.
+    part      that was stored and never committed, of an upload that is still open: given up in its own register, as
+              the blob of a PUT is. Else a node could not be drained before some client has ended that upload.
     bucket    the register of its name lists its id among the ended ones, since the change that removed the bucket.
               Everything under that id goes: writes that come late are refused by whoever wrote them (INV-8).
     attempt   to complete an upload, listed in the object's register: goes when the upload has ended, or does not name
@@ -23,15 +25,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from objstore.engine.buckets import ended_in, without_ended
-from objstore.engine.keystate import state_of
+from objstore.engine.keystate import floor_above, state_of
 from objstore.engine.movestate import lent_ids, moves_of
-from objstore.engine.uploadstate import ENDED, ended_as, upload_key
+from objstore.engine.uploadstate import ENDED, blobs_of_part, ended_as, listing_of_part, part_key, upload_key
 from objstore.engine.uses import Changing
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
 from objstore.model.manifest import BlobRef
 from objstore.model.records import Attempt, PartState, RegisterKey, Space, UploadState, decode, encode
 from objstore.ports import Clock
-from objstore.register.change import Outcome, body_of
+from objstore.register.change import Change, Outcome, body_of
 from objstore.repair.deletion import Deletion
 from objstore.repair.inventory import Inventory
 from objstore.repair.record import Record
@@ -69,15 +71,26 @@ class Endings:
         if not body:
             return
         part = decode(body, PartState)
-        chosen = await self.chosen_of(key.bucket, part.key, key.name[:16])
+        chosen = await self._chosen_of(key.bucket, part.key, key.name[:16])
         if chosen is None:
             return
-        unchosen = [ref for ref in _blobs_of_part(part) if ref.id not in chosen]
+        unchosen = [ref for ref in blobs_of_part(part) if ref.id not in chosen]
         if await self._deletion.all(unchosen):
             await self._bury(key, body)
             self._finish(unchosen)
 
-    async def chosen_of(self, bucket: BucketId, key: bytes, upload: bytes) -> frozenset[BlobId] | None:
+    async def is_orphan(self, bucket: BucketId, key: bytes, upload: bytes, number: int, blob: BlobId) -> bool:
+        """Whether nothing names this blob of a part, and nothing ever will."""
+        chosen = await self._chosen_of(bucket, key, upload)
+        if chosen is not None:  # an upload says that it is completed only when its object was made
+            return blob not in chosen or blob not in await self._named_by(bucket, key)
+        if await self._registers.change(part_key(bucket, upload, number), _give_up_part(blob)) != b"dead":
+            return False
+        # Read afterwards: only while the upload is open do its parts keep all that they have ever named.
+        body = body_of(await self._registers.read(upload_key(bucket, key, upload)))
+        return bool(body) and decode(body, UploadState).status not in ENDED
+
+    async def _chosen_of(self, bucket: BucketId, key: bytes, upload: bytes) -> frozenset[BlobId] | None:
         """Blobs that the object may have taken from an upload that has ended; None: it is not proven to have.
 
         Only for uploads of which a part or a fragment exists."""
@@ -103,8 +116,9 @@ class Endings:
         if body := body_of(value):
             state = decode(body, UploadState)
             return frozenset(ref.id for ref in state.blobs) if state.status in ENDED else None
-        if not value.state:
-            return None
+        return await self._named_by(bucket, key) if value.state else None
+
+    async def _named_by(self, bucket: BucketId, key: bytes) -> frozenset[BlobId]:
         known = state_of(body_of(await self._registers.read(RegisterKey(bucket, Space.OBJECT, key))))
         retired = {old.blob.id for old in known.retired}  # it is still read, and collected with its object
         return frozenset(ref.id for version in known.versions for ref in version.blobs) | lent_ids(known) | retired
@@ -199,14 +213,22 @@ class Endings:
             self._deletion.done(ref.id)
 
 
-def _blobs_of_part(part: PartState) -> list[BlobRef]:
-    return [*part.blobs, *(old.blob for old in part.retired)]
+def _give_up_part(blob: BlobId) -> Change:
+    """Commits of a part that name this blob, or one as old, are refused from now on; unless it is named already."""
+
+    def change(body: bytes) -> Outcome:
+        part = decode(body, PartState) if body else None
+        if part is not None and any(ref.id == blob for ref in blobs_of_part(part)):
+            return Outcome(b"alive")
+        return Outcome(b"dead", body, listing_of_part(part) if part is not None else b"", ids_floor=floor_above(blob))
+
+    return change
 
 
 def _blobs_of(space: Space, body: bytes) -> list[BlobRef]:
     """All that a register of this kind keeps alive or has still to be collected."""
     if space is Space.PART:
-        return _blobs_of_part(decode(body, PartState))
+        return list(blobs_of_part(decode(body, PartState)))
     if space is Space.OBJECT:
         state = state_of(body)
         lent = (ref for one in moves_of(state).lent for ref in one.blobs)

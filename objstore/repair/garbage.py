@@ -293,9 +293,8 @@ class Garbage:
             self._endings.found_something_of(bucket)
             return True
         if "upload-id" in header.about:
-            upload = bytes.fromhex(header.about["upload-id"])
-            chosen = await self._endings.chosen_of(bucket, header.key, upload)
-            return chosen is not None and blob not in chosen
+            upload, number = bytes.fromhex(header.about["upload-id"]), int(header.about["part-number"])
+            return await self._endings.is_orphan(bucket, header.key, upload, number, blob)
         key = RegisterKey(bucket, Space.OBJECT, header.key)
         return await self._registers.change(key, _give_up(blob)) == b"dead"
 

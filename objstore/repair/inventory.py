@@ -86,6 +86,7 @@ class Inventory:
         self._summaries: dict[bytes, FlawSummary] = {}  # of `flaws`, by large object: it is judged after each job
         self._unlisted: dict[BlobId, None] | None = None  # while a look reads: blobs that it has met
         self._met: list[BlobId] = []  # ... and afterwards, until they are marked: a first look meets all
+        self._left: list[BlobId] = []  # for `has_lost_sight`
 
     # --- what is told ---
 
@@ -129,6 +130,9 @@ class Inventory:
         for blob in before:
             if blob not in after:
                 self._drop_user(blob, key)
+        if self.flaws and (dropped := before.keys() - after.keys()):
+            dropped.difference_update(one.blob.id for one in (record.retired if record is not None else ()))
+            self._left += [blob for blob in dropped if self._is_damaged(before[blob])]
         for blob, ref in after.items():
             if blob not in before or self._blobs[blob] != ref:
                 self._add_user(blob, ref, key)
@@ -140,6 +144,11 @@ class Inventory:
             del self.tombstones[partition][key]
         self._note_endings(key, old, record)
         self.usage.turn(key, old, record)
+
+    def _is_damaged(self, ref: BlobRef) -> bool:
+        """Not if nothing is left of it: then it was collected, or the nodes that return have all read anew."""
+        flaws = filter(None, map(self.flaws.get, segments_of(ref)))
+        return any(flaw.harm is Harm.DAMAGED and flaw.readable for flaw in flaws)
 
     def _note_endings(self, key: bytes, old: Record | None, new: Record | None) -> None:
         """Keep what garbage collection looks at."""
@@ -169,11 +178,20 @@ class Inventory:
             self.garbage[key] = new
 
     def end_parts(self, partition: int) -> None:
-        """Parts of uploads that are over refer to nothing; the object that was made of them does."""
+        """Parts of uploads that are over refer to nothing; the object that was made of them does. An upload is open
+        again when the only node that had accepted its end is no owner any more."""
         table = self._of_uploads.get(partition, {})
-        over = {record.upload for record in table.values() if record.ended}
-        for key in [key for key, one in table.items() if one.upload in over and not one.ended and _is_part(key)]:
-            self.set_record(partition, key, msgspec.structs.replace(table[key], blobs=(), ended=True))
+        is_over = {one.upload: True for one in table.values() if one.ended}
+        is_over |= {one.upload: one.ended for key, one in table.items() if not _is_part(key)}
+        for key, part in [(key, one) for key, one in table.items() if one.ended != is_over.get(one.upload, False)]:
+            turned = msgspec.structs.replace(part, blobs=part.aside, aside=part.blobs, ended=not part.ended)
+            self.set_record(partition, key, turned)
+
+    def has_lost_sight(self) -> bool:
+        """Whether a damaged blob has left its register since the last call, and is neither retired nor in another:
+        a rename or a completed upload has handed it to one that is not read yet."""
+        left, self._left = self._left, []
+        return not all(map(self.knows, left))
 
     def set_replicas(self, partition: int, answering: int, lagging: Mapping[bytes, int]) -> None:
         """How many owners answer, and by how many the registers named in `lagging` are short of that."""

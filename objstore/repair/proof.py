@@ -9,7 +9,7 @@ from __future__ import annotations
 
 class Proof:
     def __init__(self) -> None:
-        self._epoch = 0
+        self._epoch = 0  # 0: the proof begins anew with the next look
         self._since_change: set[int] = set()  # not read since the layout changed or a node came back
         self._order = self._order_before = 0
         self._since_order: set[int] = set()
@@ -33,6 +33,10 @@ class Proof:
         if is_ordered:
             self._order_before, self._order, self._since_order = self._order, order, set(range(partitions))
         return is_changed or is_ordered
+
+    def void(self) -> None:
+        """Something damaged is known to be in a register that was not read: as after a change of nodes."""
+        self._epoch = 0
 
     def awaits(self, partition: int) -> bool:
         return partition in self._since_change or partition in self._since_order

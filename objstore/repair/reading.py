@@ -11,7 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from objstore.engine.calls import Calls, ask
-from objstore.engine.uploadstate import ENDED
+from objstore.engine.uploadstate import ENDED, blobs_of_part
 from objstore.model import bucketconfig, limits
 from objstore.model.errors import ObjstoreError, StaleEpoch
 from objstore.model.ids import NodeId
@@ -221,7 +221,8 @@ def _meaning(packed: bytes, ballot: bytes, body: bytes) -> Record:
     if key.space is Space.PART:
         part = decode(body, PartState)
         use = Use(upload_bytes=part.size)
-        return Record(ballot, False, part.blobs, part.retired, upload=key.name[:16], at_ms=part.modified_ms, use=use)
+        blobs = blobs_of_part(part)
+        return Record(ballot, False, blobs, part.retired, upload=key.name[:16], at_ms=part.modified_ms, use=use)
     if key.space is Space.UPLOAD:
         upload = decode(body, UploadState)
         ended = upload.status in ENDED

@@ -22,6 +22,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):  # a tuple would be looked 
     retired: tuple[Retired, ...] = ()
     upload: bytes = b""  # of an upload or a part: the upload's id
     ended: bool = False  # the upload is over: its parts refer to nothing any more
+    aside: tuple[BlobRef, ...] = ()  # of such a part: its `blobs`, as that end may never be chosen
     dead: Tombstone | None = None  # it says nothing: it may be forgotten (INV-11)
     at_ms: int = 0  # when an upload ended, or a part was uploaded
     attempts: tuple[Attempt, ...] = ()  # of an object
