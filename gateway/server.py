@@ -217,6 +217,7 @@ class _Connection(Framed):
         elif self._held:
             request, self._held = self._held, b""
             self._parse(bytes(request))
+            self._parse(b"")  # the parser pauses in a long body, and sees its end only when it is fed again
         elif self.transport in self._turn.unsent:
             self._turn.send()
 
@@ -298,12 +299,7 @@ class _Connection(Framed):
         self._catch_up()
         if self.transport is None or self.transport.get_extra_info("ssl_object") is not None:
             return False
-        if self._is_waiting() or not (self._has_begun or self._messages):
-            return False
-        bodies = [body for _, body in self._messages]
-        if self._current_request is not None:
-            bodies.append(self._current_request.content)
-        if not all(body.is_eof() for body in bodies):
+        if self._is_waiting() or not (self._has_begun or self._messages) or not self._is_behind_body():
             return False
         self._has_ended = True
         self._close_after_last()

@@ -7,6 +7,7 @@ authentication and the checks of headers. Nothing may be committed unless `Paylo
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 
@@ -88,13 +89,16 @@ class _LargeUpload(Filling):
         self._payload = payload
         self._length = call.request.content_length or 0
         self._intake: Intake | None = None
-        self._pieces = self._decoded()
+        self._parsed = received(call)
+        self._pieces: deque[memoryview] = deque()  # no generator of its own: that is a cycle, with all these buffers
         self._feeding: asyncio.Future[None] | None = None
 
     async def __anext__(self) -> Buffer:
         if self._feeding is not None:
             await self._feeding
-        return await anext(self._pieces)
+        while not self._pieces:
+            self._pieces.extend(await self._more())
+        return self._pieces.popleft()
 
     def can_fill(self, length: int) -> bool:
         intake = None if self._payload.is_framed else self._borrowed()
@@ -118,20 +122,20 @@ class _LargeUpload(Filling):
         for place in places:
             self._payload.feed(place)
 
-    async def _decoded(self) -> AsyncIterator[Buffer]:
-        payload, loop = self._payload, asyncio.get_running_loop()
-        async with aclosing(received(self._call)) as parsed:
-            while (intake := self._borrowed()) is None and (data := await anext(parsed, None)):
-                for piece in payload.feed(data):  # in no thread: the parser would read on, and never be drained
-                    yield piece
-        while intake is not None and intake.left:
+    async def _more(self) -> list[memoryview]:
+        payload = self._payload
+        if (intake := self._borrowed()) is None and (data := await anext(self._parsed, None)):
+            return payload.feed(data)  # in no thread: the parser would read on, and never be drained
+        await self._parsed.aclose()
+        if intake is not None and intake.left:
             buffer = memoryview(fresh_buffer(min(intake.left, BUFFER_BYTES)))
             await self._receive([buffer])
-            is_slow = self._is_slow(len(buffer))
-            for piece in await loop.run_in_executor(None, payload.feed, buffer) if is_slow else payload.feed(buffer):
-                yield piece
+            if self._is_slow(len(buffer)):
+                return await asyncio.get_running_loop().run_in_executor(None, payload.feed, buffer)
+            return payload.feed(buffer)
         if payload.is_whole:
             payload.check_hash()
+        raise StopAsyncIteration
 
     def _is_slow(self, length: int) -> bool:
         return length >= _THREAD_BYTES_MIN and self._payload.takes_sha
@@ -202,6 +206,8 @@ async def incoming(request: web.BaseRequest, trace: Trace, settings: GatewaySett
         try:
             if content.total_bytes > trace.bytes_in or content.is_eof():
                 data = await read(content)  # does not wait: a timer would be wasted
+            elif request.transport is None:  # it was lost before the handler began, so the stream was not told
+                raise ConnectionResetError
             else:
                 began = now()
                 async with asyncio.timeout(patience_s):

@@ -3,14 +3,19 @@ whatever becomes of the upload."""
 
 from __future__ import annotations
 
+import asyncio
+import gc
 import hashlib
+import logging
 import random
 import threading
 import time
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
+from typing import Any
 
 import pytest
+from aiohttp import web
 
 from gateway.handlers import bodies
 from gateway.handlers.bodies import INTAKE_BYTES_MIN
@@ -19,6 +24,7 @@ from gateway.s3.payload import Payload
 from objstore.engine.exact import ExactReader
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
+from tests.s3.test_unparsed import eventually
 from tests.s3.wire import Wire
 
 UNSIGNED = "UNSIGNED-PAYLOAD"
@@ -101,6 +107,36 @@ def test_a_body_that_breaks_off_leaves_nothing(gateway: LocalGateway, fills: lis
         assert wire.is_closed()
     with connect(gateway) as wire:
         assert wire.request("HEAD", "/bucket/cut").status == 404
+
+
+def test_a_body_that_breaks_off_leaves_no_buffers_for_the_collector(gateway: LocalGateway, fills: list[int]) -> None:
+    gc.collect()
+    gc.disable()
+    try:
+        with connect(gateway) as wire:
+            begin(wire, "cut", fills, 1000)
+            wire.end()
+            assert wire.is_closed()
+        assert eventually(lambda: not any(type(one) is bodies._LargeUpload for one in gc.get_objects()))
+    finally:
+        gc.enable()
+
+
+def test_a_client_that_is_gone_before_its_handler_begins_is_no_error_of_the_server(
+    gateway: LocalGateway, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    handle = web.RequestHandler._handle_request
+
+    async def late(self: web.RequestHandler, *arguments: Any) -> Any:
+        while self.transport is not None:  # noqa: ASYNC110  nothing else tells of that
+            await asyncio.sleep(0.001)
+        return await handle(self, *arguments)
+
+    caplog.set_level(logging.INFO, "gateway.access")
+    with connect(gateway) as wire:
+        monkeypatch.setattr(web.RequestHandler, "_handle_request", late)
+        wire.send(wire.head("PUT", "/bucket/gone", {"content-length": str(len(BODY))}, UNSIGNED)[0] + BODY[:9])
+    assert eventually(lambda: "PUT /bucket/gone" in caplog.text) and "PUT /bucket/gone 400" in caplog.text
 
 
 def test_the_rest_of_a_refused_body_is_no_request(gateway: LocalGateway, fills: list[int]) -> None:

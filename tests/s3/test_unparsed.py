@@ -180,6 +180,24 @@ def test_a_client_that_has_closed_its_direction_is_answered(rig: Rig, monkeypatc
     assert (rig.hear().status, rig.file.read(), begun) == (200, b"", ["x"])
 
 
+def test_so_is_one_whose_body_is_longer_than_the_parser_takes_at_once(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, release = hold_puts(rig, monkeypatch)
+    (connection,) = [
+        one
+        for one in rig.gateway.running._server.connections
+        if one.transport is not None and one.transport.get_extra_info("peername") == rig.line.getsockname()
+    ]
+    # In one read, which a socket gives only when its window has grown.
+    rig.gateway.loop.call_soon_threadsafe(connection.data_received, write(rig, body=bytes(BODY_BYTES_MAX)))
+    rig.let_gateway_read()
+    rig.line.shutdown(socket.SHUT_WR)
+    rig.let_gateway_read()
+    release()
+    assert (rig.hear().status, rig.file.read()) == (200, b"")
+
+
 def test_one_whose_client_is_gone_is_finished_and_logged(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
