@@ -32,7 +32,7 @@ from objstore.engine.types import (
     WriteCondition,
 )
 from objstore.engine.uploads import Uploads, no_upload, parse_id
-from objstore.engine.uploadstate import ENDED, ended_as, listing_of_part, part_key, upload_key
+from objstore.engine.uploadstate import ENDED, REFUSABLE, ended_as, listing_of_part, part_key, upload_key
 from objstore.engine.uses import Storing
 from objstore.engine.writing import BlobWriter
 from objstore.model import bucketconfig, limits, notification
@@ -127,7 +127,7 @@ class Multipart:
             admit(state.headers)
         sealing = unseal(state.sealed) if unseal is not None else None
         assert sealing is not None or state.sealed is None, "a part of an encrypted upload needs its key"
-        about = {"upload-id": upload_id, "part-number": str(number)}
+        about = {"upload-id": upload_id, "part-number": str(number), REFUSABLE: ""}
         stored = await self._objects.store(
             bucket, bucket_name, key, body, size, about, content_md5, inline=False, sealing=sealing
         )

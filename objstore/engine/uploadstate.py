@@ -9,6 +9,9 @@ from objstore.model.manifest import BlobRef
 from objstore.model.records import ListEntry, PartState, RegisterKey, Space, UploadState, encode, part_name, upload_name
 
 ENDED = ("completed", "aborted")
+# In the envelopes of a part whose commit says when its blob was born, and so is refused once that is given up (INV-7).
+# Gateways of earlier releases do not say it.
+REFUSABLE = "refusable"
 
 
 def upload_key(bucket: BucketId, key: bytes, upload: bytes) -> RegisterKey:

@@ -63,7 +63,9 @@ def take_picture(
         is_known = node not in placed and node in inventory.live and told(node)
         return inventory.needed_on(node) if is_known else -1
 
-    histogram, code = inventory.tally.histogram, inventory.code
+    histogram, code = list(inventory.tally.histogram), inventory.code
+    if proof.unseen is not None:
+        histogram[proof.unseen] += 1
     return Picture(
         as_of_ms=as_of_ms,
         began=began,
@@ -73,7 +75,7 @@ def take_picture(
         generation=inventory.generation if listed else -1,
         objects=ObjectCounts(*totals(histogram, code)),
         can_lose=can_lose(histogram, code, len(placed.intersection(inventory.live))),
-        redundancy=list(histogram),
+        redundancy=histogram,
         nodes={
             node: NodeHoldings(inventory.fragments_on(node), inventory.missing_on(node), needed(node))
             for node in inventory.topology.node_ids

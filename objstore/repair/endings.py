@@ -20,14 +20,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from objstore.engine.buckets import ended_in, without_ended
 from objstore.engine.keystate import floor_above, state_of
 from objstore.engine.movestate import lent_ids, moves_of
-from objstore.engine.uploadstate import ENDED, blobs_of_part, ended_as, listing_of_part, part_key, upload_key
+from objstore.engine.uploadstate import ENDED, REFUSABLE, blobs_of_part, ended_as, listing_of_part, part_key, upload_key
 from objstore.engine.uses import Changing
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
 from objstore.model.manifest import BlobRef
@@ -48,6 +48,7 @@ class _Proof:
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     was_sought: bool = False
     chosen: frozenset[BlobId] | None = None
+    kept: frozenset[BlobId] | None = None
 
 
 class Endings:
@@ -79,11 +80,14 @@ class Endings:
             await self._bury(key, body)
             self._finish(unchosen)
 
-    async def is_orphan(self, bucket: BucketId, key: bytes, upload: bytes, number: int, blob: BlobId) -> bool:
-        """Whether nothing names this blob of a part, and nothing ever will."""
+    async def is_orphan(self, bucket: BucketId, key: bytes, about: Mapping[str, str], blob: BlobId) -> bool:
+        """Whether nothing names this blob of a part, and nothing ever will. `about`: as its envelopes say."""
+        upload, number = bytes.fromhex(about["upload-id"]), int(about["part-number"])
         chosen = await self._chosen_of(bucket, key, upload)
-        if chosen is not None:  # an upload says that it is completed only when its object was made
-            return blob not in chosen or blob not in await self._named_by(bucket, key)
+        if chosen is not None:
+            return blob not in chosen or blob not in await self._kept_of(bucket, key, upload)
+        if REFUSABLE not in about:
+            return False
         if await self._registers.change(part_key(bucket, upload, number), _give_up_part(blob)) != b"dead":
             return False
         # Read afterwards: only while the upload is open do its parts keep all that they have ever named.
@@ -94,12 +98,23 @@ class Endings:
         """Blobs that the object may have taken from an upload that has ended; None: it is not proven to have.
 
         Only for uploads of which a part or a fragment exists."""
-        proof = self._proofs[bucket, key, upload] if self._proofs is not None else _Proof()
+        proof = self._proof_of(bucket, key, upload)
         async with proof.turn:
             if not proof.was_sought:
                 proof.was_sought = True  # if that fails, the others do not wait as long again, one after the other
                 proof.chosen = await self._read_chosen(bucket, key, upload)
         return proof.chosen
+
+    async def _kept_of(self, bucket: BucketId, key: bytes, upload: bytes) -> frozenset[BlobId]:
+        """What the object still names, of an upload that was seen completed: that is only after it was made."""
+        proof = self._proof_of(bucket, key, upload)
+        async with proof.turn:
+            if proof.kept is None:
+                proof.kept = await self._named_by(bucket, key)
+        return proof.kept
+
+    def _proof_of(self, bucket: BucketId, key: bytes, upload: bytes) -> _Proof:
+        return self._proofs[bucket, key, upload] if self._proofs is not None else _Proof()
 
     @contextmanager
     def sharing_proofs(self) -> Iterator[None]:

@@ -293,8 +293,7 @@ class Garbage:
             self._endings.found_something_of(bucket)
             return True
         if "upload-id" in header.about:
-            upload, number = bytes.fromhex(header.about["upload-id"]), int(header.about["part-number"])
-            return await self._endings.is_orphan(bucket, header.key, upload, number, blob)
+            return await self._endings.is_orphan(bucket, header.key, header.about, blob)
         key = RegisterKey(bucket, Space.OBJECT, header.key)
         return await self._registers.change(key, _give_up(blob)) == b"dead"
 

@@ -37,6 +37,7 @@ SEGMENT_BYTES = 20
 SHORTFALLS_MAX = 1 << 16
 SUMMED_SEGMENTS_MIN = 64
 _FLAWLESS = FlawSummary(())
+_UNHEARD: tuple[int, Mapping[bytes, int]] = (0, {})
 _NODES = 1 << 16  # a copy is kept as shard * _NODES + node number
 
 
@@ -86,7 +87,7 @@ class Inventory:
         self._summaries: dict[bytes, FlawSummary] = {}  # of `flaws`, by large object: it is judged after each job
         self._unlisted: dict[BlobId, None] | None = None  # while a look reads: blobs that it has met
         self._met: list[BlobId] = []  # ... and afterwards, until they are marked: a first look meets all
-        self._left: list[BlobId] = []  # for `has_lost_sight`
+        self._left: dict[BlobId, int] = {}  # for `lost_sight`
 
     # --- what is told ---
 
@@ -132,7 +133,8 @@ class Inventory:
                 self._drop_user(blob, key)
         if self.flaws and (dropped := before.keys() - after.keys()):
             dropped.difference_update(one.blob.id for one in (record.retired if record is not None else ()))
-            self._left += [blob for blob in dropped if self._is_damaged(before[blob])]
+            for blob in dropped:
+                self._note_left(before[blob])
         for blob, ref in after.items():
             if blob not in before or self._blobs[blob] != ref:
                 self._add_user(blob, ref, key)
@@ -145,10 +147,11 @@ class Inventory:
         self._note_endings(key, old, record)
         self.usage.turn(key, old, record)
 
-    def _is_damaged(self, ref: BlobRef) -> bool:
-        """Not if nothing is left of it: then it was collected, or the nodes that return have all read anew."""
+    def _note_left(self, ref: BlobRef) -> None:
+        """Not what cannot be read: it was collected, or all is read anew when its nodes return."""
         flaws = filter(None, map(self.flaws.get, segments_of(ref)))
-        return any(flaw.harm is Harm.DAMAGED and flaw.readable for flaw in flaws)
+        if self.code.k <= (level := min([flaw.level for flaw in flaws], default=0)) < self.code.shards:
+            self._left[ref.id] = level
 
     def _note_endings(self, key: bytes, old: Record | None, new: Record | None) -> None:
         """Keep what garbage collection looks at."""
@@ -187,11 +190,11 @@ class Inventory:
             turned = msgspec.structs.replace(part, blobs=part.aside, aside=part.blobs, ended=not part.ended)
             self.set_record(partition, key, turned)
 
-    def has_lost_sight(self) -> bool:
-        """Whether a damaged blob has left its register since the last call, and is neither retired nor in another:
-        a rename or a completed upload has handed it to one that is not read yet."""
-        left, self._left = self._left, []
-        return not all(map(self.knows, left))
+    def lost_sight(self) -> set[int]:
+        """Levels of damaged blobs that have left their registers since the last call, and are neither retired nor in
+        another: a rename or a completed upload may have handed them to one that is not read yet."""
+        left, self._left = self._left, {}
+        return {level for blob, level in left.items() if not self.knows(blob)}
 
     def set_replicas(self, partition: int, answering: int, lagging: Mapping[bytes, int]) -> None:
         """How many owners answer, and by how many the registers named in `lagging` are short of that."""
@@ -343,14 +346,17 @@ class Inventory:
                 summary = FlawSummary(flaws)
         level, harm, at_home = (summary or _FLAWLESS).worst(self.code.shards)
         if record is not None and record.counted and partition is not None:
-            answering, lagging = self._replicas.get(partition, (0, {}))
-            level = min(level, replica_level(answering - lagging.get(key, 0), self.code))
-            shared = None if record.blobs or key in lagging else partition
+            level = min(level, self._replica_level(key))
+            shared = None if record.blobs or key in self._replicas.get(partition, _UNHEARD)[1] else partition
             self.tally.set_verdict(key, self._verdict(level, harm), at_home=at_home, partition=shared)
         else:
             self.tally.set_verdict(key, None)
         self.tally.set_part(key, harm if record is not None and not record.counted else Harm.NONE)
         return steps
+
+    def _replica_level(self, key: bytes) -> int:
+        answering, lagging = self._replicas.get(self._partition_of_key[key], _UNHEARD)
+        return replica_level(answering - lagging.get(key, 0), self.code)
 
     def _verdict(self, level: int, harm: Harm = Harm.NONE) -> Verdict:
         return level, Harm.DAMAGED if level < self.code.shards else harm
@@ -387,8 +393,10 @@ class Inventory:
         return self.holdings.count(node) if node in self._live else 0
 
     def needed_on(self, node: NodeId) -> int:
-        """Fragments on a node that a register refers to, or may yet: all but those of blobs that were retired."""
-        retired = {one.blob.id: one.blob for record in self.garbage.values() for one in record.retired}
+        """Fragments on a node that a register refers to, or may yet: all but those of blobs that were retired.
+        Not where an owner of that register is silent or differs: the change may never be chosen."""
+        sure = [record for key, record in self.garbage.items() if self._replica_level(key) == self.code.shards]
+        retired = {one.blob.id: one.blob for record in sure for one in record.retired}
         segments = [segment for id, ref in retired.items() if id not in self._blobs for segment in segments_of(ref)]
         number = self._number(node)
         unneeded = sum([copy % _NODES == number for segment in segments for copy in self._copies.get(segment, ())])

@@ -134,8 +134,7 @@ class Surveyor:
         else:
             needed = await self._read_registers(counters)
             self._meta_rest = counters if all(look.rests for look in self._meta.values()) else None
-            if self.inventory.has_lost_sight():
-                self.proof.void()
+            self.proof.note_lost(self.inventory.lost_sight())
             late = await self._ask_all(topology)
             # Who has restarted meanwhile is left out, and so is back in the next look.
             self.stats = {n: late[n] for n, early in self.stats.items() if n in late and late[n].boot == early.boot}

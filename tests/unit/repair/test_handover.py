@@ -10,20 +10,22 @@ from typing import Any
 
 import pytest
 
+from objstore.engine import multipart
 from objstore.engine.engine import Engine
 from objstore.engine.tasks import meanwhile
-from objstore.engine.uploadstate import ended_as, upload_key
+from objstore.engine.uploadstate import REFUSABLE, ended_as, upload_key
 from objstore.model.errors import GivenUp
 from objstore.model.records import RegisterKey, Space, UploadState, decode, encode
 from objstore.register.change import Outcome
 from objstore.repair import last_read
+from objstore.repair.account import take_picture
 from objstore.repair.endings import Endings
 from objstore.repair.tally import Harm
 from tests.sim import layouts
 from tests.sim.cluster import SimCluster, SimNode
 from tests.sim.loop import run
 from tests.unit.repair.looker import Looker, put
-from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get
+from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get, machine_of
 from tests.unit.repair.test_endings import IMPATIENT, SHARDS, Gate, fragments, objects_of, until, upload_of
 
 DATA = bytes(range(250)) * 200
@@ -40,7 +42,7 @@ async def partition_of(engine: Engine, key: str, upload: str = "") -> int:
 
 
 @pytest.mark.parametrize("how", ["rename", "complete"])
-def test_a_survey_proves_nothing_while_a_damaged_blob_is_in_a_register_that_it_has_not_read(
+def test_a_damaged_blob_counts_while_it_is_in_a_register_that_the_survey_has_not_read(
     how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(last_read, "BUSY_S", 1000)  # as for large partitions
@@ -67,15 +69,17 @@ def test_a_survey_proves_nothing_while_a_damaged_blob_is_in_a_register_that_it_h
             with meanwhile(keep_busy()):
                 await asyncio.sleep(5)
                 await looker.look(4)
-                assert looker.inventory.flaws and looker.surveyor.proof.epoch
+                assert looker.inventory.flaws
                 if how == "rename":
                     await one.rename_object("b", old, "k0")
                 else:
                     await one.complete_upload("b", "k0", upload, named)
                 for _ in range(4):
                     await looker.look()
-                    assert looker.inventory.flaws or not looker.surveyor.proof.epoch
-                assert looker.surveyor.proof.epoch
+                    proof = looker.surveyor.proof
+                    picture = take_picture(looker.inventory, 0, 0, proof=proof, listed=True, told=bool)
+                    assert picture.epoch and picture.redundancy[SHARDS - 1] + picture.damaged_parts == 2  # with `hot`
+                assert looker.inventory.flaws and looker.surveyor.proof.unseen is None
 
     run(main, 3)
 
@@ -135,6 +139,45 @@ def test_a_drain_ends_beside_an_open_upload_whose_part_was_sent_again(first: str
     run(main, 5)
 
 
+def test_a_part_that_its_gateway_would_commit_all_the_same_is_not_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(multipart, "born_of", lambda _: None)  # one of an earlier release
+    monkeypatch.setattr(multipart, "REFUSABLE", "other")
+
+    async def main() -> None:
+        async with MappedCluster(5) as sim:
+            one = sim.engines[0]
+            await one.create_bucket("b")
+            stored = Gate(objects_of(one), "store", after=True)
+            sending = asyncio.ensure_future(upload_of(one, "k", DATA))
+            await stored.reached.wait()
+            await Repaired(sim, IMPATIENT).start("r1")
+            await asyncio.sleep(20)
+            stored.open()
+            await one.complete_upload("b", "k", *await sending)
+            assert await get(one, "b", "k") == DATA
+
+    run(main, 5)
+
+
+def test_what_a_change_has_retired_is_needed_while_an_owner_of_its_register_is_silent() -> None:
+    """He may be the only one who has accepted it."""
+
+    async def main() -> None:
+        async with MappedCluster(5, nodes=6) as sim:
+            one, looker = sim.engines[0], Looker(sim)
+            await one.create_bucket("b")
+            await put(sim, "k", len(DATA))
+            await one.delete_object("b", "k")
+            silent, other, *_ = one.peers.topology.meta_view(await partition_of(one, "k")).sets[0]
+            await looker.look(3)
+            assert looker.inventory.needed_on(other) == 0
+            sim.kill(machine_of(sim, silent))
+            await looker.look(3)
+            assert looker.inventory.needed_on(other) == 1
+
+    run(main, 5)
+
+
 def test_a_drain_ends_of_a_node_that_was_out_when_an_object_of_parts_was_deleted() -> None:
     async def main() -> None:
         async with MappedCluster(5) as sim:
@@ -168,7 +211,7 @@ def test_a_part_is_no_orphan_because_its_register_was_emptied_after_its_upload_w
             nothing: Any = None
             assert blob is not None
             endings = Endings(sim.engines[1].registers, nothing, nothing, nothing, SETTINGS)
-            arguments = bucket.id, b"k", bytes.fromhex(upload), 1, blob.id
+            arguments = bucket.id, b"k", {"upload-id": upload, "part-number": "1", REFUSABLE: ""}, blob.id
             assert not await endings.is_orphan(*arguments)
             seen_open = Gate(endings, "_chosen_of", after=True)
             asking = asyncio.ensure_future(endings.is_orphan(*arguments))
