@@ -32,7 +32,7 @@ class AbsentRegisters:
         self._floors.update(rows.floors(self._kv))
 
     def recall(self, partition: int) -> None:
-        """At start: it has a row."""
+        """As it is durable. After a start with a full index that is by a row which still waits."""
         place = rows.place_of(partition, b"")
         self._reserved[partition] = rows.load(self._kv, place, None, ahead=self._commits.ahead).acceptor.promised
 
@@ -74,7 +74,7 @@ class AbsentRegisters:
         """Something that was asked for did not become durable."""
         if self._commits.fatal is None:
             self._floors[partition] = rows.read_floor(self._kv, partition)
-            self._reserved[partition] = rows.read_reserved(self._kv, partition)
+            self.recall(partition)
 
     def _reread_after(self, partition: int) -> Callable[[ObjstoreError | None], None]:
         return lambda error: self.reread(partition) if error is not None else None

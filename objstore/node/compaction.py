@@ -13,6 +13,9 @@ A journal that has lost records (`Journal.incomplete`) is written again from the
 which values were accepted are not in the rows; there the fence stands for them. Data that rows point to come from the
 old files: if some of these are lost, so is the acceptor (`Journal.value_at`). On a full node there is no room for two
 journals: old files go as the new ones grow, without what is pointed to, and for so long the rest is in the rows alone.
+
+So is one that has many values twice, from partitions that left and came back or from moves that a restart cut short. A
+row that does not point cannot tell its records apart, so the ring would carry all of them round for ever.
 """
 
 from __future__ import annotations
@@ -74,6 +77,15 @@ class _Move:
 
 
 @dataclass(slots=True)
+class _Lap:
+    """Once round the ring."""
+
+    last: int  # the number of the newest file when it began
+    bytes_max: int  # more cannot be moved in it, unless values are there twice
+    moved_bytes: int = 0
+
+
+@dataclass(slots=True)
 class _Pass:
     """How far the rows are gone through."""
 
@@ -112,6 +124,7 @@ class Compactor:
         self._calls = calls
         self._calls_seen, self._called_at = 0, float("-inf")
         self._move: _Move | None = None
+        self._lap = _Lap(0, 0)
         self._rewrite: _Rewrite | None = None
         self._is_tidy = True  # files that count no more are gone, and so is the one that shows a gap
         self._stopping = asyncio.Event()
@@ -123,7 +136,7 @@ class Compactor:
         journal, live = self._journal, self._live_bytes()
         garbage = journal.size_bytes - journal.file_bytes - live
         is_bloated = garbage > live or (garbage > live // 4 and self._is_full())
-        return journal.incomplete or not self._is_tidy or is_bloated
+        return journal.incomplete or self._rewrite is not None or not self._is_tidy or is_bloated
 
     def start(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self._run())
@@ -151,10 +164,10 @@ class Compactor:
             await pause_until(self._stopping, PAUSE_S)
 
     async def _compact(self) -> None:
-        """Get rid of the oldest file, or of all when records are missing. After a failure, again: it goes on."""
+        """Get rid of the oldest file, or of all that there are. After a failure, again: it goes on."""
         if not self._is_tidy:
             await self._drop_before(self._journal.first)
-        elif self._journal.incomplete:
+        elif self._journal.incomplete or self._rewrite is not None or self._lap.moved_bytes > self._lap.bytes_max:
             await self._write_again()
         else:
             await self._move_oldest()
@@ -162,6 +175,9 @@ class Compactor:
     # --- the oldest file -----------------------------------------------------------------------------------
 
     async def _move_oldest(self) -> None:
+        journal = self._journal
+        if journal.first > self._lap.last:  # of that last file all is moved, also what comes into it later
+            self._lap = _Lap(journal.number, self._live_bytes() * 9 // 8 + journal.file_bytes)
         move = await self._moved(is_whole=True)
         if move is None:
             return
@@ -187,6 +203,7 @@ class Compactor:
             if move.piece:
                 await self._commits.submit(plan=partial(self._plan_move, move))
                 move.own_bytes += sum([len(record) for _, record in move.piece])
+                self._lap.moved_bytes += sum([form.framed_length(record) for _, record in move.piece])
                 move.piece = []
             until = now() + min(REST_TIMES * (now() - began), REST_S_MAX)
             while (left_s := until - now()) > LEAST_S and self._may_rest(move):
@@ -284,9 +301,9 @@ class Compactor:
                 return
         await self._commits.submit([*self._journal.first_rows(rewrite.begin), self._journal.complete_row()])
         self._journal.incomplete = False
-        self._rewrite = None
+        self._rewrite, self._lap = None, _Lap(0, 0)
         await self._drop_before(rewrite.begin)
-        logger.info("The record journal is complete again")
+        logger.info("The record journal was written again, and is complete")
 
     async def _make_room(self, rewrite: _Rewrite) -> None:
         """The newest file stays: the index knows how far it goes."""
@@ -296,6 +313,8 @@ class Compactor:
                 return
             if not await self._emptied():
                 return
+            await self._commits.submit([journal.incomplete_row()])
+            journal.incomplete = True
             await asyncio.get_running_loop().run_in_executor(None, journal.show_gap)
             await self._commits.submit(journal.first_rows(journal.first + 1))
             await self._drop_before(journal.first + 1)

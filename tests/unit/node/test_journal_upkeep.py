@@ -17,6 +17,7 @@ from objstore.node.space import Thresholds
 from objstore.ports import BLOCK
 from objstore.wire.messages import (
     RegAccept,
+    RegDrop,
     RegFence,
     RegPrepare,
     RegRefused,
@@ -73,6 +74,31 @@ def test_a_full_node_keeps_less_garbage_in_its_journal(is_full: bool, monkeypatc
         check(rig, node)
 
     with_node(test, record_file_bytes=8 * KIB, reserve_bytes=0, thresholds=Thresholds(near=0.9))
+
+
+@pytest.mark.parametrize(("is_full", "returns"), [(False, 3), (True, 1)])
+def test_values_that_left_with_their_partition_and_came_back_are_kept_once(
+    is_full: bool, returns: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else the journal stays as long as it is, and the node never stops compacting it."""
+    monkeypatch.setattr(compaction, "PAUSE_S", 0.0)
+
+    async def test(rig: Rig, node: NodeService) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(compaction.Compactor, "is_due", False)
+            for tag in range(2, 4 + 2 * returns, 2):
+                await ask(node, RegDrop([1], tag - 1))
+                for i in range(100):
+                    await ask(node, RegAccept(1, tag, key(b"%04d" % i), ballot(5), b"l", b"s" * 300))
+            await level(node)
+            told = told_by_rows(rig)
+            node._compactor._is_full = lambda: is_full
+        await until(lambda: not node._compactor.is_due)
+        assert rig.journal.size_bytes < 1.25 * node._registers.live_bytes + 4 * KIB
+        assert told_by_rows(rig) == told and rig.kv.get(TABLE, b"incomplete") is None
+        check(rig, node)
+
+    with_node(test, record_file_bytes=4 * KIB)
 
 
 @pytest.mark.parametrize("which", [0, 1, -1])

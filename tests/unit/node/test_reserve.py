@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from objstore.model.clock import ZERO
-from objstore.model.errors import InsufficientStorage
+from objstore.model.errors import InsufficientStorage, Unavailable
 from objstore.node.service import NodeService
 from objstore.wire.messages import (
     Ok,
@@ -121,6 +121,25 @@ def test_a_commit_that_fails_leaves_it_as_it_was() -> None:
         assert await asyncio.gather(*asked) == [RegRefused(ballot(5)), NOTHING]
 
     with_node(check)
+
+
+def test_a_commit_that_fails_leaves_one_that_only_the_journal_has() -> None:
+    async def test(rig: Rig, node: NodeService) -> None:
+        await ask(node, RegAccept(P, 2, key(b"a"), ballot(1), b"l", b"s"))
+        rig.sim_kv.fail_commit = OSError(errno.EIO, "it dies between journal and index")
+        with pytest.raises(Unavailable):
+            await ask(node, RegReserve(P, 2, ballot(100)))
+        rig.crash(Random(1))
+        rig.sim_kv.fail_commit = OSError(errno.ENOSPC, "full")
+        node = await rig.open()
+        assert await ask(node, RegReserve(P, 2, ballot(100))) == RegRefused(ballot(100))  # counts as its promise
+        with pytest.raises(InsufficientStorage):
+            await ask(node, RegReserve(P, 2, ballot(200)))
+        rig.sim_kv.fail_commit = None
+        assert await ask(node, RegAccept(P, 2, key(b"b"), ballot(50), b"l", b"s")) == RegRefused(ballot(100))
+        await node.close()
+
+    with_node(test)
 
 
 def test_a_partition_is_blank_only_behind_its_fence_and_with_nothing_to_hand_on() -> None:
