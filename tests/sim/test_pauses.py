@@ -14,7 +14,7 @@ import pytest
 
 from objstore.engine.engine import Engine
 from objstore.engine.types import WriteCondition
-from objstore.model.errors import PreconditionFailed
+from objstore.model.errors import GivenUp, PreconditionFailed
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.sim.seeds import first_of
@@ -143,7 +143,7 @@ def test_a_bucket_is_not_deleted_under_an_object_whose_writer_has_seen_the_mark(
     run(main, 74)
 
 
-def test_a_part_whose_commit_takes_long_keeps_its_bytes_while_a_complete_is_stuck() -> None:
+def test_a_part_whose_commit_takes_too_long_while_a_complete_is_stuck_is_refused_and_can_come_again() -> None:
     """An attempt that has not committed ends nothing: the upload may still be completed with other parts (INV-7)."""
 
     async def main() -> None:
@@ -161,7 +161,10 @@ def test_a_part_whose_commit_takes_long_keeps_its_bytes_while_a_complete_is_stuc
             await Repaired(sim, IMPATIENT).start("r1")
             await asyncio.sleep(60)
             slow.open()
-            named.append((2, (await put).etag))
+            with pytest.raises(GivenUp):
+                await put
+            named.append((2, (await one.put_part("b", "k", upload, 2, body(data), len(data))).etag))
+            await asyncio.sleep(30)
             await one.complete_upload("b", "k", upload, named)
             await asyncio.sleep(30)
             assert await get(one, "b", "k") == bytes(PART) + data

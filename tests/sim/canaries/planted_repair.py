@@ -138,4 +138,12 @@ CANARIES = (
         "INV-17: a member leaves the map although one fragment that it holds is needed",
         limit=1,
     ),
+    Canary(
+        "a part is given up by an earlier look at its upload",
+        "objstore.repair.endings",
+        (Edit("bool(body) and decode(body, UploadState).status not in ENDED", "True"),),
+        "pytest tests/unit/repair/test_handover.py",
+        "INV-7: the register of a part says nothing once the upload is completed, and its object loses the blob",
+        limit=1,
+    ),
 )
