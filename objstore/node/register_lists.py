@@ -78,7 +78,9 @@ class RegisterLists:
         fence = self._store.fence_of(request.partition)
         if request.tag < fence:
             return RegStale(fence), b""
-        return await asyncio.get_running_loop().run_in_executor(None, scan_page, durable, self._kv, request), b""
+        page = await asyncio.get_running_loop().run_in_executor(None, scan_page, durable, self._kv, request)
+        fence = self._store.fence_of(request.partition)  # it may have been shed meanwhile
+        return RegStale(fence) if request.tag < fence else page, b""
 
     async def _settled(self, span: _Span) -> Scans:
         """`_durable`, with all that is queued there now: a read may have shown that already."""
@@ -118,7 +120,8 @@ class RegisterLists:
         return _Begun(request, kept, unread, self._wholes(request), mark, queued)
 
     def _paged(self, begun: _Begun, read: Sequence[Read], after: _Wholes) -> _Answer:
-        """The digest of a page that was kept is told unasked: where partitions differ it saves a round."""
+        """The digest of a page that was kept is told unasked: where partitions differ it saves a round. The fence is
+        looked at again, as a partition may be shed while a thread reads it."""
         request, size, has_kept = begun.request, 0, any(begun.kept)
         pages: list[Page] = []
         for ask, kept, new, then, now in zip(request.asks, begun.kept, read, begun.wholes, after, strict=True):
@@ -127,7 +130,7 @@ class RegisterLists:
             page, whole = kept or new.page, then.digest if then is not None and then == now else b""
             if not ask.read:
                 pages.append(Page(page.digest, whole=whole if self._admits(ask) else b""))
-            elif not page.digest or size > SCAN_BYTES_MAX:
+            elif not page.digest or size > SCAN_BYTES_MAX or not self._admits(ask):
                 pages.append(NO_PAGE)
             elif ask.tell:
                 pages.append(replace(page, whole=whole))

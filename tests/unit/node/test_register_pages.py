@@ -172,7 +172,7 @@ def test_the_whole_is_told_beside_a_page_only_if_the_rows_were_just_that(when: s
             return found
 
         monkeypatch.setattr(Pace, "run", beside)
-        (page,) = await pages(node, 9, PageAsk(P, 0, b"", True))
+        (page,) = await pages(node, 9, PageAsk(P, 1, b"", True))  # which the new fence admits
         assert page.digest and page.whole == b""
         assert page.names == ([b"a", b"b"] if when == "before" else [b"a"])
         monkeypatch.undo()

@@ -3,25 +3,32 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from random import Random
 
 import pytest
 
 from objstore.node import registers
+from objstore.node.pace import Pace
+from objstore.node.register_pages import NO_PAGE
 from objstore.node.service import NodeService
 from objstore.wire.messages import (
     Ok,
+    PageAsk,
     RegDigested,
     RegDigests,
     RegDrop,
     RegForget,
     RegLeft,
+    RegPaged,
+    RegPages,
     RegRead,
+    RegScan,
     RegShed,
     RegStale,
     RegState,
 )
-from tests.unit.node.rig import Rig, ask, ballot, run, with_node
+from tests.unit.node.rig import Rig, ask, ballot, level, run, with_node
 from tests.unit.node.test_registers import EMPTY, P, accept, accepting, key, pull
 
 NAMES = [b"%d" % number for number in range(9)] + [b"long" * 200]
@@ -89,5 +96,36 @@ def test_two_leaders_at_once_leave_nothing_either() -> None:
         while RegLeft(0) not in await asyncio.gather(*(ask(node, RegShed([P], 6)) for _ in range(3))):
             pass
         assert not rig.sim_kv.scan("floor", b"") and not rig.sim_kv.scan("reg", b"")
+
+    with_node(check)
+
+
+@pytest.mark.parametrize("kind", ["pages", "scan"])
+def test_a_partition_that_goes_while_a_thread_reads_it_is_not_told_as_empty(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With one more owner who lacks a key, that would be a majority for a list without it (INV-4)."""
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        await accept(node, b"k", 5)
+        await level(node)
+        loop, reached, shed = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
+
+        async def slowly(_: object, read: Callable[..., object], *arguments: object) -> object:
+            reached.set()
+            await shed.wait()
+            return read(*arguments)
+
+        monkeypatch.setattr(Pace, "is_quick", False)
+        bucket, space = key(b"")[:16], key(b"")[16]
+        pages = RegPages(bucket, space, b"", 10, [PageAsk(P, 2, b"", True, True, 10)])
+        scan = RegScan(P, 2, bucket, space, b"", b"", 10)
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "run_in_executor", slowly)
+            asking = asyncio.ensure_future(ask(node, pages if kind == "pages" else scan))
+            await reached.wait()
+        assert await ask(node, RegShed([P], 6)) == RegLeft(0)
+        shed.set()
+        assert await asking == (RegPaged([NO_PAGE], 0) if kind == "pages" else RegStale(6))
 
     with_node(check)
