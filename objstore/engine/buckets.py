@@ -41,6 +41,7 @@ from objstore.ports import Clock, Random
 from objstore.register.change import Outcome, body_of
 
 ENABLED = "Enabled"  # of a bucket whose versions are kept
+CACHED_MAX = 20_000  # buckets
 CACHE_S = 2.0  # how long a bucket is taken from memory; commits are checked against the register all the same
 
 T = TypeVar("T")
@@ -285,6 +286,8 @@ class Buckets:
         if state is None:
             self._cache.pop(name, None)
         else:
+            if known is None and len(self._cache) >= CACHED_MAX:  # nobody tells of those that others delete
+                del self._cache[next(iter(self._cache))]
             known = self._cache[name] = _Known(until, state, bucket_info(name, state), raw, _new_answer())
             known.answer.set_result(state)
 

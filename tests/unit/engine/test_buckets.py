@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from objstore.engine import buckets
 from objstore.engine.buckets import CACHE_S
 from objstore.engine.engine import Engine
 from objstore.engine.peers import ToldBy
@@ -162,6 +163,20 @@ def test_a_look_that_had_to_wait_serves_what_came_before_it_and_nothing_later() 
             began = now()
             await engine.get_bucket("b")
             assert engine._buckets.ask("b", began - 1e-6).done() and not engine._buckets.ask("b", began).done()
+
+    run(main, 4)
+
+
+def test_buckets_that_others_delete_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(buckets, "CACHED_MAX", 5)
+
+    async def main() -> None:
+        async with SimCluster(4, nodes=6) as sim:
+            one, two = sim.engines
+            for number in range(9):
+                await one.create_bucket(f"b{number}")
+                await two.delete_bucket(f"b{number}")
+            assert len(one._buckets._cache) == 5
 
     run(main, 4)
 
