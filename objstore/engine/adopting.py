@@ -87,7 +87,7 @@ class Adoption:
                 original.etag,
                 original.headers,
                 stored.blobs,
-                mode=latest.versioning,
+                mode="",  # the null version, as which it was listed and read before it came
                 parts=original.parts,
                 tags=dict(original.tags),
                 lock=with_default(NO_LOCK, bucketconfig.get(latest.config, BucketLock), self._clock.wall_ms()),

@@ -34,6 +34,18 @@ def test_a_delete_of_a_version_that_is_not_there_deletes_nothing(moving: Migrati
     assert (progress.state, keys(moving.new)) == ("done", ["k"])
 
 
+def test_an_object_of_the_origin_is_the_null_version_after_it_has_come_too(moving: Migration) -> None:
+    moving.new.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+    for key in ("deleted", "read"):
+        moving.old.put_object(Bucket=BUCKET, Key=key, Body=b"old")
+    moving.begin()
+    moving.new.delete_object(Bucket=BUCKET, Key="deleted", VersionId="null")
+    for _ in range(2):
+        assert body(moving.new, "read", VersionId="null") == b"old"
+        moving.wait_behind()
+    assert keys(moving.new) == ["read"]
+
+
 def test_an_empty_page_that_is_truncated_is_not_the_end(moving: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
     moving.old.put_object(Bucket=BUCKET, Key="k", Body=b"old")
     moving.begin()
