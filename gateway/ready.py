@@ -25,7 +25,7 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from gateway.handlers.access import is_private, not_for_strangers
+from gateway.handlers.access import is_private, not_for_strangers, policy_of
 from gateway.handlers.call import Manner
 from gateway.handlers.callers import NOBODY, Caller, Callers, Client
 from gateway.handlers.cors import PREFLIGHT, rules_of
@@ -48,6 +48,7 @@ from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.engine.watching import Watch
 from objstore.model.errors import Corrupt, NoSuchKey, NotFound
 from objstore.model.limits import MIB
+from objstore.model.records import NO_LOCK
 from objstore.model.turnover import Comers, Turnover
 
 BYTES_MAX: Final = 64 * MIB  # where the settings allow no more
@@ -203,6 +204,8 @@ class ReadyAnswers:
             return None
         if is_get and info.size > WHOLE_BYTES_MAX and info.blobs and _SHORTENING.isdisjoint(asked.headers):
             return None  # nearly always too long: that is not worth finding out
+        if info.lock != NO_LOCK and not (asked.caller.is_root and policy_of(bucket)[0] is None):
+            return None  # to see that needs leave of its own
         expiration = expiration_in(bucket, info, self._settings.lifecycle_day_ms)
         try:
             sealing = opened(self._settings.encryption, info.sealed, None, info.bucket)

@@ -30,7 +30,10 @@ from objstore.model.identity import BucketAcl, BucketPolicy, PublicAccessBlock
 
 # A root that locked itself out could not undo it otherwise.
 _OF_ROOT = frozenset(("s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"))
-_TELLING = frozenset((Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.GET_OBJECT_ATTRIBUTES))
+_TELLING = frozenset((
+    Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.GET_OBJECT_ATTRIBUTES, Operation.GET_OBJECT_TAGGING,
+    Operation.GET_OBJECT_RETENTION, Operation.GET_OBJECT_LEGAL_HOLD,
+))  # fmt: skip
 _DEFERRED = frozenset((Operation.POST_OBJECT,))  # who asks stands in the body
 _SAID_IN_BODY = frozenset(  # their handlers check, once it is read
     (Operation.PUT_OBJECT_TAGGING, Operation.PUT_OBJECT_RETENTION, Operation.PUT_OBJECT_LEGAL_HOLD)
@@ -101,12 +104,13 @@ class Access:
 
     async def may_know(self, operation: Operation) -> None:
         """That an object is not there is told only to those who may list the bucket. S3Error AccessDenied."""
-        if self.caller.is_root or operation not in _TELLING:
-            return
-        need = Need("s3:ListBucket", self._target.bucket)
-        decision, why = await self.decide(need)
-        if not decision.allowed:
-            raise self._denied(need, decision, why)
+        if operation in _TELLING:
+            await self.may_know_of(self._target.bucket)
+
+    async def may_know_of(self, bucket: str | None) -> None:
+        """As `may_know`, of the source of a copy."""
+        if not self.caller.is_root:
+            await self.check(Need("s3:ListBucket", bucket))
 
     async def check_deletes(self, bucket: str) -> None:
         """Before the document is read that names what is to be deleted: it can be long, and who has not signed may

@@ -73,6 +73,12 @@ def check_upload_key(call: Call, sealed: Sealed | None) -> None:
         opened(call.settings.encryption, sealed, customer, call.bucket, of_upload=True)
 
 
+def hides_checksums(call: Call, sealed: Sealed | None) -> bool:
+    """They are of plain bytes: under a key of the client they are for who has that. S3Error if it is another."""
+    check_upload_key(call, sealed)
+    return sealed is not None and sealed.kind == BY_CLIENT and encryption.customer_key(call.headers) is None
+
+
 def opened(
     ring: KeyRing | None, sealed: Sealed | None, customer: CustomerKey | None, bucket: str, *, of_upload: bool = False
 ) -> Sealing | None:

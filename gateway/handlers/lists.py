@@ -10,13 +10,12 @@ from msgspec import structs
 
 from gateway.handlers.call import Call
 from gateway.handlers.downloads import long_xml
-from gateway.handlers.encryption import check_upload_key
+from gateway.handlers.encryption import hides_checksums
 from gateway.handlers.lifecycle import abort_headers
 from gateway.handlers.responses import xml
 from gateway.port import Engine
-from gateway.s3 import answers, encryption, listing
+from gateway.s3 import answers, listing
 from gateway.s3.owners import OWNER
-from objstore.model.sealed import BY_CLIENT
 
 
 async def list_objects(call: Call) -> web.StreamResponse:
@@ -63,10 +62,8 @@ async def list_parts(call: Call) -> web.StreamResponse:
     page = await call.engine.list_parts(
         call.bucket, call.key, params.upload_id, after=params.after, limit=max(1, params.limit)
     )
-    check_upload_key(call, page.sealed)
-    if page.sealed is not None and page.sealed.kind == BY_CLIENT and encryption.customer_key(call.headers) is None:
-        parts = [structs.replace(part, headers={}) for part in page.parts]  # checksums of plain bytes
-        page = replace(page, parts=parts)
+    if hides_checksums(call, page.sealed):
+        page = replace(page, parts=[structs.replace(part, headers={}) for part in page.parts])
     if params.limit == 0:
         page = replace(page, parts=[], truncated=False, next_after=0)
     headers = await abort_headers(call, params.upload_id)

@@ -10,7 +10,7 @@ from aiohttp import web
 from gateway.handlers.acls import acl_for_write
 from gateway.handlers.bodies import read_document, upload
 from gateway.handlers.call import Call
-from gateway.handlers.encryption import check_upload_key, sealing_for_write, shown, unseal_for
+from gateway.handlers.encryption import check_upload_key, hides_checksums, sealing_for_write, shown, unseal_for
 from gateway.handlers.lifecycle import abort_headers, expiration_headers
 from gateway.handlers.locks import lock_for_write
 from gateway.handlers.objects import written_headers
@@ -92,7 +92,7 @@ async def complete_upload(call: Call) -> web.StreamResponse:
             headers=headers,
             part_checksums=digests,
         )
-        checksum = checksum_headers(info.headers)
+        checksum = {} if hides_checksums(call, info.sealed) else checksum_headers(info.headers)
         body = answers.complete_multipart_upload(location, call.bucket, call.key, info.etag, checksum)
         encrypted = shown(call, info.sealed) if info.sealed is not None and info.sealed.kind == BY_CLUSTER else {}
         return Document(body, {**version_headers(info), **encrypted, **await expiration_headers(call, info)})

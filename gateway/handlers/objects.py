@@ -37,6 +37,7 @@ from objstore.engine.admission import Ticket
 from objstore.engine.tasks import apart
 from objstore.engine.types import Deleted
 from objstore.model.errors import InvalidWriteOffset, NoSuchKey, ObjstoreError, PreconditionFailed
+from objstore.model.records import NO_LOCK
 
 _Result: TypeAlias = answers.Deleted | answers.DeleteFailure
 
@@ -87,6 +88,8 @@ async def get_object(call: Call) -> web.StreamResponse:
     status, headers, wanted = describe(info, call.headers, call.target.query, await expiration_headers(call, info))
     if sealing is not None:
         headers |= shown(call, sealing)
+    if info.lock != NO_LOCK:
+        await _hide_lock(call, headers)
     if wanted is None:
         return empty(status, headers)
     if call.trace.method == "HEAD":
@@ -95,6 +98,14 @@ async def get_object(call: Call) -> web.StreamResponse:
         return Whole(status, headers, info.data[wanted.offset : wanted.offset + wanted.length])
     body = call.engine.read(info, wanted.offset, wanted.length, sealing)
     return await stream(call, status, headers, body, wanted.length)
+
+
+async def _hide_lock(call: Call, headers: dict[str, str]) -> None:
+    """From who may not ask for it."""
+    for action, names in locks.SHOWN_TO.items():
+        decision, _ = await call.access.decide(actions.of_object(action, call.bucket, call.key, call.version_id))
+        for name in () if decision.allowed else names:
+            headers.pop(name, None)
 
 
 async def delete_object(call: Call) -> web.StreamResponse:
@@ -165,7 +176,8 @@ async def _check_delete(call: Call, entry: DeleteEntry) -> None:
     need = actions.of_object("DeleteObject", call.bucket, entry.key, entry.version_id)
     await call.access.check(need)
     if locks.bypasses(call.headers):
-        await call.access.check(actions.of_object("BypassGovernanceRetention", call.bucket, entry.key))
+        bypass = actions.of_object("BypassGovernanceRetention", call.bucket, entry.key, entry.version_id)
+        await call.access.check(bypass)
 
 
 async def _purge(call: Call, entries: Sequence[DeleteEntry], began: float) -> dict[DeleteEntry, _Result]:

@@ -21,6 +21,7 @@ HOLD_HEADER = "x-amz-object-lock-legal-hold"
 BUCKET_HEADER = "x-amz-bucket-object-lock-enabled"
 BYPASS_HEADER = "x-amz-bypass-governance-retention"
 WRITE_HEADERS = f"{MODE_HEADER} {UNTIL_HEADER} {HOLD_HEADER}"
+SHOWN_TO = {"GetObjectRetention": (MODE_HEADER, UNTIL_HEADER), "GetObjectLegalHold": (HOLD_HEADER,)}  # who may that
 NOT_LOCKABLE = "Bucket is missing Object Lock Configuration"
 
 _MODES = (GOVERNANCE, COMPLIANCE)
@@ -135,6 +136,12 @@ def condition_keys(wanted: Retention) -> dict[str, str]:
     if not wanted.mode:
         return {}
     return {"s3:object-lock-mode": wanted.mode, "s3:object-lock-retain-until-date": _iso(wanted.until_ms)}
+
+
+def condition_date(header: str) -> str:
+    """As it would be stored: a policy would take some ways to write a date, such as 29990101, for a number."""
+    until_ms = _moment(header)
+    return header if until_ms is None else _iso(until_ms)
 
 
 def retention(lock: Lock) -> bytes:

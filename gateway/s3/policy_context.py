@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 
-from gateway.s3 import tags
+from gateway.s3 import locks, tags
 from gateway.s3.errors import S3Error
 from gateway.s3.router import copy_source
 from gateway.s3.sigv4 import TOKEN, Auth
@@ -17,12 +17,10 @@ from objstore.model.identity import ACCOUNT, Principal, Session
 _OF_QUERY = ("prefix", "delimiter", "max-keys", "versionId")
 _OF_HEADERS = {
     "if-match": "s3:if-match",
-    "if-none-match": "s3:if-none-match",
     "referer": "aws:referer",
     "user-agent": "aws:useragent",
     "x-amz-object-lock-legal-hold": "s3:object-lock-legal-hold",
     "x-amz-object-lock-mode": "s3:object-lock-mode",
-    "x-amz-object-lock-retain-until-date": "s3:object-lock-retain-until-date",
 }
 _OF_CONNECTION = frozenset(("aws:sourceip", "aws:securetransport"))
 _STEADY = _OF_CONNECTION | {
@@ -85,6 +83,10 @@ def request_context(
     for name, value in headers.items():
         if name in _OF_HEADERS:
             found[_OF_HEADERS[name]] = value
+        elif name == "if-none-match":  # policies ask for it so that nothing is overwritten, which an ETag would allow
+            found["s3:if-none-match"] = value if value == "*" else ""
+        elif name == locks.UNTIL_HEADER:
+            found["s3:object-lock-retain-until-date"] = locks.condition_date(value)
         elif name == "x-amz-copy-source":
             found["s3:x-amz-copy-source"] = _copied(value)
         elif name.startswith("x-amz-") and name != TOKEN:

@@ -67,6 +67,8 @@ def read_claim(target: Target, headers: Mapping[str, str], now: float) -> Claim:
         raise S3Error("InvalidArgument", "Only one auth mechanism allowed: the Authorization header or the query.")
     if any(name in _NOT_KNOWN for name, _ in target.query.pairs):
         raise old_signature()
+    if any(_hides_sub_resource(value) for name, value in target.query.pairs if name in SUB_RESOURCES):
+        raise old_signature()
     if payload_mode(_payload(headers), strict=False).signed:
         raise old_signature()
     amz = amz_headers(headers, target.query)
@@ -156,6 +158,11 @@ def canonical_resource(target: Target) -> str:
     path = f"/{target.bucket}{target.path}" if target.virtual_host else target.path
     signed = sorted((name, value) for name, value in target.query.pairs if name in SUB_RESOURCES)
     return path + ("?" if signed else "") + "&".join(f"{name}={value}" if value else name for name, value in signed)
+
+
+def _hides_sub_resource(value: str) -> bool:
+    """Values are signed decoded: so the signature of `a=1&versionId=2` is also that of one `a`, and of no version."""
+    return any(piece.partition("=")[0] in SUB_RESOURCES for piece in value.split("&")[1:])
 
 
 def _payload(headers: Mapping[str, str]) -> str:

@@ -29,7 +29,7 @@ Work = TypeVar("Work", bound=Callable[..., Awaitable[Any]])
 def added(space: Space, before: bytes, after: bytes) -> Need:
     """What a change of a register adds to its bucket. Pure."""
     if space is Space.PART:
-        old, new = (decode(body, PartState).size if body else 0 for body in (before, after))
+        old, new = (decode(body, PartState).counted if body else 0 for body in (before, after))
         return Need(new - old)
     old_state, new_state = state_of(before), state_of(after)
     known = {version.version_id for version in old_state.versions}
@@ -144,7 +144,7 @@ class Guarded:
                 except ValueError:
                     return NOTHING  # there is no such upload: it will be said
                 found = body_of(await self._registers.read(register))
-                return Need(size - decode(found, PartState).size if found else size)
+                return Need(max(0, size - decode(found, PartState).counted) if found else size)
 
             run = partial(work, bucket_name, key, upload_id, number, body, size, *rest, **options)
             return await self._within(bucket_name, Need(size), exactly, run)

@@ -99,7 +99,6 @@ class Multipart:
         bucket = await self._buckets.get(bucket_name, fresh=True)
         now = self._clock.wall_ms()
         upload = uuid7(now, self._random.bytes(10))
-        lock = with_default(lock, bucketconfig.get(bucket.config, BucketLock), now)
         state = UploadState(key.encode(), now, headers, tags=dict(tags or {}), lock=lock, sealed=sealed)
         new = Outcome(b"", encode(state), encode(ListEntry(0, "", now)))
         await self._registers.change(upload_key(bucket.id, key.encode(), upload), lambda _: new)
@@ -387,6 +386,7 @@ def _replace_part(part: PartState) -> Callable[[bytes], Outcome]:
     def change(body: bytes) -> Outcome:
         old = decode(body, PartState) if body else None
         retired = (*old.retired, *(Retired(blob, part.modified_ms) for blob in old.blobs)) if old else ()
-        return Outcome(b"", encode(msgspec.structs.replace(part, retired=retired)), listing_of_part(part))
+        new = msgspec.structs.replace(part, retired=retired, size_before=old.counted if old else 0)
+        return Outcome(b"", encode(new), listing_of_part(part))
 
     return change

@@ -247,6 +247,12 @@ class PartState(msgspec.Struct, frozen=True, array_like=True):
     blobs: tuple[BlobRef, ...]
     retired: tuple[Retired, ...] = ()  # collected only once the upload has ended
     key: bytes = b""  # of the object: the register of the upload is found by it
+    size_before: int = 0  # of the largest that it has replaced
+
+    @property
+    def counted(self) -> int:
+        """Bytes for usage and quota. A Complete may have chosen what was replaced, and the object adds nothing."""
+        return max(self.size, self.size_before)
 
 
 class ListEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -220,7 +220,7 @@ def _meaning(packed: bytes, ballot: bytes, body: bytes) -> Record:
     key = RegisterKey.unpack(packed)
     if key.space is Space.PART:
         part = decode(body, PartState)
-        use = Use(upload_bytes=part.size)
+        use = Use(upload_bytes=part.counted)
         blobs = blobs_of_part(part)
         return Record(ballot, False, blobs, part.retired, upload=key.name[:16], at_ms=part.modified_ms, use=use)
     if key.space is Space.UPLOAD:

@@ -208,6 +208,18 @@ def test_parts_count_when_they_come_and_the_object_made_of_them_does_not_again()
     run(BucketQuota(bytes=2 * size), main)
 
 
+def test_a_part_that_is_replaced_by_a_shorter_one_gives_no_room_back() -> None:
+    """A Complete that was refused for its condition has chosen the first, and can be repeated."""
+
+    async def main(stand: Stand) -> None:
+        upload = await stand.engine.create_upload("b", "a", {})
+        for size in (100, 1, 0, 100, 0):
+            await stand.part("a", upload, 1, size)
+            await stand.refused(stand.put("c", 1))
+
+    run(BucketQuota(bytes=100), main)
+
+
 def test_an_upload_is_not_completed_beyond_the_number_of_objects() -> None:
     async def main(stand: Stand) -> None:
         await stand.put("a", 1)
