@@ -41,7 +41,7 @@ from gateway.s3.target import collect_headers, effective_headers, parse_target
 from gateway.settings import GatewaySettings
 from gateway.sharing import Sharing
 from objstore.model.context import begin_request
-from objstore.model.errors import NoSuchKey
+from objstore.model.errors import NoSuchKey, NoSuchVersion
 from objstore.model.traffic import Traffic
 
 STRANGERS_PERCENT = 75  # of the requests in flight, at most, are of clients that have not signed
@@ -331,7 +331,7 @@ class Gateway:
             )
             try:
                 return await HANDLERS[operation](call)
-            except NoSuchKey:
+            except (NoSuchKey, NoSuchVersion):
                 await access.may_know(operation)
                 raise
 

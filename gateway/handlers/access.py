@@ -32,7 +32,7 @@ from objstore.model.identity import BucketAcl, BucketPolicy, PublicAccessBlock
 _OF_ROOT = frozenset(("s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"))
 _TELLING = frozenset((
     Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.GET_OBJECT_ATTRIBUTES, Operation.GET_OBJECT_TAGGING,
-    Operation.GET_OBJECT_RETENTION, Operation.GET_OBJECT_LEGAL_HOLD,
+    Operation.GET_OBJECT_RETENTION, Operation.GET_OBJECT_LEGAL_HOLD, Operation.GET_OBJECT_ACL,
 ))  # fmt: skip
 _DEFERRED = frozenset((Operation.POST_OBJECT,))  # who asks stands in the body
 _SAID_IN_BODY = frozenset(  # their handlers check, once it is read

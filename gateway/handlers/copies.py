@@ -26,7 +26,7 @@ from gateway.s3.router import copy_source
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo, WriteCondition
 from objstore.model import limits, notification
-from objstore.model.errors import IsDeleteMarker, NoSuchKey, Superseded, Unavailable
+from objstore.model.errors import IsDeleteMarker, NoSuchKey, NoSuchVersion, Superseded, Unavailable
 from objstore.model.records import NO_LOCK, Lock
 from objstore.ports import Buffer
 
@@ -187,7 +187,7 @@ async def _source(call: Call) -> ObjectInfo:
     source = copy_source(call.headers["x-amz-copy-source"])
     try:
         info = await call.access.look_up(source.bucket, source.key, source.version_id)
-    except NoSuchKey as missing:
+    except (NoSuchKey, NoSuchVersion) as missing:
         if isinstance(missing, IsDeleteMarker) and missing.named:
             raise S3Error("InvalidRequest", "The source of a copy may not be a delete marker.") from None
         await call.access.may_know_of(source.bucket)

@@ -43,7 +43,7 @@ async def rename_object(call: Call) -> web.StreamResponse:
 
 
 async def _check_what_comes_along(call: Call, info: ObjectInfo) -> None:
-    """Tags and an ACL need leave as if they were given to the new key. S3Error AccessDenied."""
+    """Tags and an ACL need leave under the new key. S3Error AccessDenied."""
     if info.tags:
         await call.access.check(actions.of_object("GetObjectTagging", call.bucket, info.key))
         await call.access.check(actions.of_object("PutObjectTagging", call.bucket, call.key), info.tags)

@@ -84,7 +84,7 @@ def request_context(
         if name in _OF_HEADERS:
             found[_OF_HEADERS[name]] = value
         elif name == "if-none-match":  # policies ask for it so that nothing is overwritten, which an ETag would allow
-            found["s3:if-none-match"] = value if value == "*" else ""
+            found["s3:if-none-match"] = "*" if value in ("*", '"*"') else ""
         elif name == locks.UNTIL_HEADER:
             found["s3:object-lock-retain-until-date"] = locks.condition_date(value)
         elif name == "x-amz-copy-source":

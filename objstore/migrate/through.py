@@ -179,6 +179,8 @@ class ReadThrough:
         """Copy the object unless something is known of its key here. `if_served`: nor if it can never be copied."""
         if self._origins.of(await self._engine.get_bucket(bucket_name, fresh=False)) is None:
             return
+        if (behind := self._behind.get((bucket_name, key))) is not None:
+            behind.cancel()  # it may wait behind many others, and would fetch the same
         missing = await self._missing(bucket_name, key)
         asked = await self._asked(bucket_name, missing) if missing is not None else None
         if asked is not None:

@@ -61,7 +61,8 @@ def test_delete_objects_judges_a_bypass_by_the_version_that_it_names(locked: Wor
 
 def test_a_policy_against_overwriting_is_not_met_by_an_etag_that_matches_nothing(world: World) -> None:
     eve = denied(world, "mine", "s3:PutObject", Null={"s3:if-none-match": "true"})
-    assert error_code(eve.put_object, Bucket="mine", Key="b/y", IfNoneMatch="*") == "PreconditionFailed"
+    for star in ("*", '"*"'):
+        assert error_code(eve.put_object, Bucket="mine", Key="b/y", IfNoneMatch=star) == "PreconditionFailed"
     assert error_code(eve.put_object, Bucket="mine", Key="b/y", IfNoneMatch='"00"') == "AccessDenied"
 
 
@@ -141,9 +142,10 @@ def test_a_complete_without_the_key_of_the_client_tells_no_checksum(world: World
 
 def test_that_a_key_is_missing_is_not_told_by_a_copy_or_its_tags_to_who_may_not_list(world: World) -> None:
     eve = world.user("eve", "admin")
-    calls = (eve.copy_object, {"Key": "new", "CopySource": "mine/none"}), (eve.get_object_tagging, {"Key": "none"})
+    calls = [(eve.copy_object, {"Key": "new", "CopySource": "mine/none"}), (eve.get_object_tagging, {"Key": "none"})]
     assert [error_code(call, Bucket="mine", **more) for call, more in calls] == ["NoSuchKey"] * 2
+    calls += (eve.get_object_acl, {"Key": "none"}), (eve.get_object, {"Key": "none", "VersionId": "null"})
     world.root.put_bucket_policy(
         Bucket="mine", Policy=policy(allow("s3:ListBucket", f"{ARN}mine", "Deny", Principal="*"))
     )
-    assert [error_code(call, Bucket="mine", **more) for call, more in calls] == ["AccessDenied"] * 2
+    assert [error_code(call, Bucket="mine", **more) for call, more in calls] == ["AccessDenied"] * 4

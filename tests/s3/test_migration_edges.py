@@ -46,6 +46,14 @@ def test_an_object_of_the_origin_is_the_null_version_after_it_has_come_too(movin
     assert keys(moving.new) == ["read"]
 
 
+def test_who_needs_an_object_here_fetches_it_in_place_of_a_copy_behind(moving: Migration) -> None:
+    moving.old.put_object(Bucket=BUCKET, Key="k", Body=b"old")
+    moving.begin()
+    moving.through._gate = asyncio.Semaphore(0)  # others are ahead of it
+    moving.new.rename_object(Bucket=BUCKET, Key="new", RenameSource="k")
+    assert body(moving.new, "new") == b"old" and not moving.through._behind
+
+
 def test_an_empty_page_that_is_truncated_is_not_the_end(moving: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
     moving.old.put_object(Bucket=BUCKET, Key="k", Body=b"old")
     moving.begin()
