@@ -155,7 +155,7 @@ def describe(found: Finding) -> list[str]:
         f"they have {figures.plural(roster.lives, 'journal')} of metadata indexes that were lost"
     ]
     if found.before is None:
-        lines.append("the cluster map was lost: a new one is made of the nodes that run")
+        lines.append("the cluster map was lost, or is an old copy: a new one is made of the nodes that run")
     if found.unfinished:
         lines.append("an earlier recovery was interrupted")
     if found.missing_names:

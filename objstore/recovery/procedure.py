@@ -68,7 +68,8 @@ class Defaults:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What `examine` saw. `before`: the map as it is in the coordinator; None: there is none, or none that held."""
+    """What `examine` saw. `before`: the map as it is in the coordinator; None: there is none, none that held, or
+    only an old copy."""
 
     cluster_id: str
     before: ClusterMap | None
@@ -78,11 +79,7 @@ class Finding:
     roster: Roster
     outlook: Outlook
     census: Census
-
-    @property
-    def unfinished(self) -> bool:
-        """An earlier recovery was interrupted."""
-        return (self.before is None and self.revision > 0) or bool(self.before and self.before.recovering)
+    unfinished: bool  # an earlier recovery was interrupted
 
     @property
     def is_needed(self) -> bool:
@@ -127,12 +124,22 @@ class Recovery:
         roster = await _roll(calls, before, leases)
         partitions = 1 << (before.partition_bits if before else self._defaults.partition_bits)
         census, tag = await self._count(calls, before, roster, partitions)
+        if before is not None and await self._is_old_copy(tag):  # its owners may have given their registers away
+            before, partitions = None, 1 << self._defaults.partition_bits
+            census, tag = await self._count(calls, None, await _roll(calls, None, leases), partitions)
         tag = max(tag, _taken(found), await _remembered(calls, leases))
         roster = await _roll(calls, before, leases)  # damage shows when it is read
         planned = self._plan(cluster_id, before, roster, leases, plan.next_epoch(before, tag))
         outlook = plan.outlook(before, roster) if before else self._outlook_without_map(leases, partitions)
         revision = entry.revision if entry else 0
-        return Finding(cluster_id, before, revision, planned, leases, roster, outlook, census)
+        return Finding(cluster_id, before, revision, planned, leases, roster, outlook, census, _taken(found) > 0)
+
+    async def _is_old_copy(self, tag: int) -> bool:
+        """Whether nodes have seen a layout that the map does not know; they are prepared for the next before that.
+        The map is read anew, as a repairer may have gone on meanwhile."""
+        entry = await self._coordinator.get(MAP_KEY)
+        now = decode_map(entry.value) if entry else None
+        return now is None or tag > max(2 * now.newest.epoch + 1, _taken(now))
 
     async def _count(
         self, calls: Leaseholders, before: ClusterMap | None, roster: Roster, partitions: int

@@ -7,12 +7,17 @@ import asyncio
 import random
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 
 import pytest
 
 from objstore.cli.recover import CLAIM_TRIES
 from objstore.cluster.embedded import TABLE
+from objstore.cluster.port import MAP_KEY, PLAN_KEY
+from objstore.model.cluster import ErasureCode, decode_map
 from objstore.model.errors import Conflict
+from objstore.model.plan import Add, encode_plan
+from objstore.model.plan import Plan as Staged
 from objstore.node.service import TABLES
 from objstore.recovery.procedure import Defaults, Finding, MapChanged, Recovery
 from objstore.wire.messages import RegPull, RegPulled
@@ -25,8 +30,9 @@ from tests.sim.loop import run
 from tests.sim.network import NetworkFaults, SimTransport
 from tests.sim.plan import Plan, draw
 from tests.sim.runner import small_sizes
+from tests.sim.test_topology import spare
 from tests.sim.workload import Workload, make_bucket
-from tests.unit.repair.rig import body
+from tests.unit.repair.rig import body, get
 
 DESTROYING = ("wipe", "rot", "cut", "drain")  # faults that leave no room for lost machines on top
 
@@ -230,3 +236,37 @@ def test_recovery_keeps_the_floors_of_what_was_forgotten() -> None:
                 assert of_a_majority >= before[partition][0], partition
 
     run(main, 5)
+
+
+@pytest.mark.parametrize("are_indexes_lost", [False, True])
+def test_a_map_that_comes_back_from_an_old_copy_counts_as_lost(are_indexes_lost: bool) -> None:
+    """The owners that it names have given most of their registers to nodes that it does not know."""
+    keys = [f"k{number}" for number in range(40)]
+
+    async def main() -> None:
+        async with SimCluster(3, nodes=4, code=ErasureCode(2, 1), repairer_count=1, gateways=1) as cluster:
+            await make_bucket(cluster, "b")
+            for key in keys:
+                await cluster.engines[0].put_object("b", key, body(b"x"), 1, {})
+            old, new = cluster.peek(MAP_KEY), [await spare(cluster) for _ in range(8)]
+            adding = tuple(Add(one.service.id, one.name) for one in new if one.service)
+            await cluster.coordinator("").put(PLAN_KEY, encode_plan(Staged("p", adding, "applied", forced=True)))
+            await asyncio.sleep(40)
+            assert decode_map(cluster.peek(MAP_KEY)).current.epoch == 2
+            assert not (await operator(cluster).examine()).is_needed
+            lose_power(cluster)
+            if are_indexes_lost:
+                lose_indexes(cluster, [], coordinator="")
+            await cluster.start("coordinator")
+            await cluster.coordinator("").put(MAP_KEY, old)
+            for machine in cluster.machines:
+                await cluster.start_node(machine)
+            await asyncio.sleep(3)
+            found = await recover(cluster, tries="")
+            assert (found.before, found.unfinished, found.census.objects) == (None, False, len(keys))
+            await start_gateways(cluster)
+            await asyncio.sleep(5)
+            for key in keys:
+                assert await cluster.at("gateway1", partial(get, bucket="b", key=key)) == b"x"
+
+    run(main, 3)
