@@ -363,5 +363,3 @@ class SegmentWriter:
             self._adding.cancel()
             await asyncio.gather(self._adding, return_exceptions=True)
             self._adding = None  # its error holds this
-        for sink in self._sinks:
-            await sink.close()

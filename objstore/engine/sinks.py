@@ -7,6 +7,7 @@ it comes; when its node fails it is given up, and made anew from the others at t
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 
 import msgspec
 
@@ -102,12 +103,8 @@ class Sink:
         raise NotImplementedError
 
     def stop(self) -> None:
-        """It asks nobody any more, and is not durable unless it is by now."""
+        """It asks nobody any more, and is not durable unless it is by now. Nodes drop what they have begun."""
         raise NotImplementedError
-
-    async def close(self) -> None:
-        """`stop`, and nodes drop what they have begun."""
-        self.stop()
 
 
 class OneShot(Sink):
@@ -207,12 +204,15 @@ class Stream(Sink):
         if self._pump is not None and self._pump.cancel():
             self._pump = None
 
-    async def _ask(self, node: NodeId, request: Request, payload: Buffer = b"", *, timeout_s: float) -> Reply:
-        """As `Peers.call`, until `leave`."""
+    async def _ask(self, node: NodeId, request: Request, payload: Buffer = b"", *, timeout_s: float) -> None:
+        await self._wait_for(node, self._route.peers.call(node, request, payload, timeout_s=timeout_s))
+
+    async def _wait_for(self, node: NodeId, call: Awaitable[object]) -> None:
+        """Until `leave`."""
         self.asked, since = node, asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout(None) as self._waiting:
-                reply, _ = await self._route.peers.call(node, request, payload, timeout_s=timeout_s)
+                await call
         except TimeoutError:
             self._route.waited(node, since)
             raise _silent(node) from None
@@ -222,7 +222,6 @@ class Stream(Sink):
         finally:
             self.asked = self._waiting = None
         self._route.waited(node, since)
-        return reply
 
     async def _run(self) -> bool:
         try:
@@ -233,6 +232,7 @@ class Stream(Sink):
         finally:
             self.gave_up = True  # if that was not the end, the writer goes on without this shard
             self._queue = asyncio.Queue()
+            self._let_go()
             self._route.busy.end(self._fragment.shard)
         return True
 
@@ -272,27 +272,52 @@ class Stream(Sink):
         until = loop.time() + OPENING_S
         while self.node is not None and (left_s := until - loop.time()) > 0:
             try:
-                self._stream = await self._open(self.node, min(OPEN_TIMEOUT_S, left_s))
+                await self._open(self.node, min(OPEN_TIMEOUT_S, left_s))
                 return
             except ObjstoreError as error:
+                self._let_go()
                 self.error = error
                 self.node = self._route.placer.after_failure(self.node)
         raise self.error or QuorumLost("no node is left for this shard")
 
-    async def _open(self, node: NodeId, timeout_s: float) -> int:
-        request = FragOpen(self._route.partition, self._fragment.pack(), self._length)
-        reply = await self._ask(node, request, timeout_s=timeout_s)
-        assert isinstance(reply, FragOpened), reply
-        await self._ask(node, FragWrite(reply.stream, 0), self._header, timeout_s=timeout_s)
-        return reply.stream
+    async def _open(self, node: NodeId, timeout_s: float) -> None:
+        await self._wait_for(node, self._begin(node, timeout_s))
+        assert self._stream is not None
+        await self._ask(node, FragWrite(self._stream, 0), self._header, timeout_s=timeout_s)
 
-    async def close(self) -> None:
-        self.stop()
-        if self._stream is not None and self.node is not None and self._route.peers.is_up(self.node):
-            try:
-                await self._route.peers.call(self.node, FragAbort(self._stream), timeout_s=OPEN_TIMEOUT_S)
-            except ObjstoreError:
-                return  # the node forgets the stream by itself
+    async def _begin(self, node: NodeId, timeout_s: float) -> None:
+        """The answer is heard also when nobody waits for it any more: the node has set the whole shard's room aside."""
+        answer: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        errors: list[ObjstoreError] = []
+
+        def told(node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
+            if isinstance(reply, ObjstoreError):
+                errors.append(reply)
+            else:
+                assert isinstance(reply, FragOpened), reply
+                if answer.cancelled():
+                    _abort(self._route.peers, node, reply.stream)
+                else:
+                    self._stream = reply.stream
+            if not answer.cancelled():
+                answer.set_result(None)
+
+        request = FragOpen(self._route.partition, self._fragment.pack(), self._length)
+        self._route.peers.send(node, request, b"", told, timeout_s=timeout_s)
+        await answer
+        if errors:
+            raise errors.pop()
+
+    def _let_go(self) -> None:
+        """Of a stream that was not committed."""
+        stream, self._stream = self._stream, None
+        if stream is not None and self.node is not None:
+            _abort(self._route.peers, self.node, stream)
+
+
+def _abort(peers: Peers, node: NodeId, stream: int) -> None:
+    """Best effort: after minutes the node forgets the stream by itself."""
+    peers.send(node, FragAbort(stream), b"", lambda *_: None, timeout_s=OPEN_TIMEOUT_S)
 
 
 def _silent(node: NodeId) -> DeadlineExceeded:

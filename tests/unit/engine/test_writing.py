@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from objstore.codec.windows import Outgoing
 from objstore.engine import scattering, writing
 from objstore.engine.peers import Peers
-from objstore.model.errors import ObjstoreError, Overloaded, Unreachable
+from objstore.model.errors import IncompleteBody, ObjstoreError, Overloaded, Unreachable
 from objstore.model.ids import NodeId
 from objstore.model.limits import MIB
 from objstore.model.manifest import BlobRef
@@ -232,3 +232,44 @@ def test_no_window_outlives_a_write_whose_body_broke(sent: int, windows: Windows
             assert windows and not any(window() is not None for window in windows)
 
     run(main, 7)
+
+
+def open_streams(sim: SimCluster) -> int:
+    return sum(len(machine.service._streams) for machine in sim.machines if machine.service)
+
+
+def test_an_upload_that_ends_while_its_streams_open_leaves_none() -> None:
+    """Each has the room of its whole shard: some dozens would fill small nodes for minutes."""
+
+    async def breaking(after_s: float) -> AsyncIterator[bytes]:
+        await asyncio.sleep(after_s)
+        yield b""
+
+    async def main() -> None:
+        async with SimCluster(3, nodes=6) as sim:
+            await sim.engines[0].create_bucket("b")
+            for ms in (0, 0.5, 1, 2, 4, 8, 50):
+                with pytest.raises(IncompleteBody):
+                    await sim.engines[0].put_object("b", "k", breaking(ms / 1000), 64 * MIB, {})
+                await asyncio.sleep(1)
+                assert not open_streams(sim), ms
+
+    run(main, 3)
+
+
+def test_a_stream_that_a_write_went_on_without_is_ended() -> None:
+    async def main() -> None:
+        async with SimCluster(3, nodes=6) as sim:
+            await sim.engines[0].create_bucket("b")
+
+            async def pieces() -> AsyncIterator[bytes]:
+                await asyncio.sleep(0.05)
+                sim.pause(sim.machines[0])
+                sim.loop.call_later(1.0, sim.resume, sim.machines[0])
+                yield bytes(12 * MIB)
+
+            await sim.engines[0].put_object("b", "k", pieces(), 12 * MIB, {})
+            await asyncio.sleep(5)
+            assert not open_streams(sim)
+
+    run(main, 3)
