@@ -1,7 +1,7 @@
 """What objects of a bench consist of: bytes that do not compress, different in each, known without keeping them.
 
-An object is its own name's hash followed by one pattern of the run, so that a mixed-up, cut or damaged answer has
-another digest than the object that was asked for.
+An object is its own name's hash followed by one pattern of the run, which each key and each round of the pattern enters
+at another place: so a mixed-up, cut or damaged answer has another digest, also a range or parts in the wrong order.
 """
 
 from __future__ import annotations
@@ -23,12 +23,14 @@ class Content:
 
     def pieces(self, key: str, size: int, *, start: int = 0, step: int = WRITE_BYTES) -> Iterator[memoryview]:
         """The bytes from `start` to below `size`: a longer object of that name begins with the shorter one."""
-        own = memoryview(xxhash.xxh3_128_digest(key.encode()))[start:size]
+        name = key.encode()
+        own = memoryview(xxhash.xxh3_128_digest(name))[start:size]
         yield own
         at = start + len(own)
         while at < size:
-            place = at % PATTERN_BYTES
-            piece = self._pattern[place : min(place + step, place + size - at, PATTERN_BYTES)]
+            round, within = divmod(at, PATTERN_BYTES)
+            place = (within + xxhash.xxh3_64_intdigest(name, round)) % PATTERN_BYTES
+            piece = self._pattern[place : place + min(step, size - at, PATTERN_BYTES - within)]
             yield piece
             at += len(piece)
 

@@ -115,6 +115,7 @@ class Done(msgspec.Struct, frozen=True, tag=True):
     longest_us: int
     first_counts: list[tuple[int, int]]
     keys: int = 0  # that were listed
+    overdue: int = 0  # at a rate: operations that were due before the end, and never began
 
 
 class Quantiles(msgspec.Struct, frozen=True):
@@ -165,6 +166,7 @@ class Measured(msgspec.Struct, frozen=True):
     before: Quantiles | None = None  # of repair: the latency of the same GETs before it
     early: bool = False  # it was ended before its time
     stolen: float = 0.0  # share of the time of this machine's cores that its host gave to others
+    overdue: int = 0  # as of `Done`
 
     @property
     def ops_per_s(self) -> float:

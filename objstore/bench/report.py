@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from statistics import median
 from types import MappingProxyType
@@ -9,6 +10,7 @@ from types import MappingProxyType
 from objstore.bench import plot
 from objstore.bench.model import Measured, Phase, Result
 
+OVERDUE_MIN = 2  # so many may be due in the last instant
 STOLEN = 0.05  # more is worth a word
 CLIENT_BUSY = 0.85  # of a core and process: from here on the load itself may be the limit
 # What bounds large objects.
@@ -75,8 +77,12 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
     found += [f"with {header}" for header in one.phase.headers]
     if one.keys:
         found.append(f"{one.keys / one.seconds:,.0f} keys/s")
-    if one.verified or one.mismatches:
+    if one.verified:
         found.append(f"verified by digest: {one.verified:,} reads, {one.mismatches:,} mismatches")
+    elif one.mismatches:
+        found.append(f"{one.mismatches:,} mismatches: answers of another length or kind than was asked for")
+    if one.overdue > max(OVERDUE_MIN, one.ops // 1000):
+        found.append(f"{one.overdue:,} operations were due and never began: their waiting is in no percentile")
     limit = _LIMITS.get(one.phase.operation, "")
     if one.phase.size >= 1 << 20 and one.bytes and one.seconds and limits.get(limit):
         found.append(f"{one.bytes_per_s / 1e6:,.0f} MB/s = {one.bytes_per_s / 1e6 / limits[limit]:.2f} x {limit[:-5]}")
@@ -178,7 +184,15 @@ def compared(first: Sequence[Measured], second: Sequence[Measured]) -> list[str]
                 _cpu(of_a), _cpu(of_b),
             )
         )  # fmt: skip
-    return aligned(rows)
+    return aligned(rows) + _wrong("A", first) + _wrong("B", second)
+
+
+def _wrong(side: str, measured: Sequence[Measured]) -> list[str]:
+    """Errors and mismatches: a server that answers wrongly may be quick at it."""
+    counts: Counter[tuple[str, str]] = Counter()
+    for one in measured:
+        counts.update({(title(one.phase), what): n for what, n in (one.errors | {"mismatch": one.mismatches}).items()})
+    return [f"{side}, {phase}: {count:,} x {what}" for (phase, what), count in counts.items() if count]
 
 
 def _kind(phase: Phase) -> tuple[str, int, int]:

@@ -33,6 +33,7 @@ FILL_OBJECTS = (16, 5000)  # at least, at most
 FILL_CONNECTIONS = 16  # at least
 FILL_S = 24 * 3600.0
 FILL_PATIENCE_S = 10.0
+PAUSES_S = (0.1, 0.5, 2.0)  # between the tries of what is not measured
 
 Progress = Callable[[Phase, float, Tick], None]  # (phase, seconds since its begin, of one process)
 Act = Callable[[], Awaitable[str]]  # does something to the cluster, says what
@@ -129,7 +130,8 @@ class Session:
             self._written.clear()
             await self._remove_objects()  # what is left has gaps that readers would not know
         found = summary(phase, done, series.seconds, marks, meter)
-        return msgspec.structs.replace(found, early=self.is_over, stolen=stolen)
+        errors = found.errors | {f"{what} (in the warm-up)": count for what, count in _errors(warm).items()}
+        return msgspec.structs.replace(found, errors=errors, early=self.is_over, stolen=stolen)
 
     async def _warm_up(self, phase: Phase, progress: Progress) -> list[Done]:
         """Until its last operation has ended. One that went on would be counted without all of its time and CPU."""
@@ -184,6 +186,16 @@ class Session:
 
     async def _ask(
         self, method: str, path: str, query: tuple[tuple[str, str], ...] = (), body: bytes = b"", more: bytes = b""
+    ) -> Answer:
+        """Again where the server says 5xx, as one may that was just under load."""
+        for pause_s in PAUSES_S:
+            if (answer := await self._ask_once(method, path, query, body, more)).status < 500:
+                return answer
+            await asyncio.sleep(pause_s)
+        return await self._ask_once(method, path, query, body, more)
+
+    async def _ask_once(
+        self, method: str, path: str, query: tuple[tuple[str, str], ...], body: bytes, more: bytes
     ) -> Answer:
         endpoint = self.endpoint
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
@@ -309,6 +321,7 @@ def summary(
         mismatches=sum(one.mismatches for one in done),
         keys=sum(one.keys for one in done),
         marks=marks,
+        overdue=sum(one.overdue for one in done),
     )
 
 

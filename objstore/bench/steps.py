@@ -17,6 +17,7 @@ from objstore.bench.multipart import Exchange, Upload, upload
 MIXED = {"get": 45, "head": 30, "put": 15, "delete": 10}  # of 100
 JOINED_BYTES_MAX = 64 * 1024  # of a body that goes out together with its head
 REMEMBERED = 100_000
+ROOT_BYTES = 1024  # of a document, within which its root element begins
 _LISTED = {"list": b"<Key>", "folders": b"<CommonPrefixes>"}
 
 
@@ -120,15 +121,19 @@ class Steps:
             return request.size
         if request.operation in _LISTED:
             self.keys += answer.body.count(_LISTED[request.operation])
+            self.mismatches += answer.body.find(b"ListBucketResult", 0, ROOT_BYTES) < 0
             return 0
+        span = request.span
         if request.hashed is not None:
             self.verified += 1
-            if (span := request.span) is not None:
+            if span is not None:
                 right = len(span), self._content.digest(request.key, span.stop, start=span.start)
             else:
                 right = self.phase.size, self._digest(request.key, self.phase.size)
             if (answer.size, request.hashed.digest()) != right:
                 self.mismatches += 1
+        elif answer.size != (self.phase.size if span is None else len(span)) and request.operation in ("get", "range"):
+            self.mismatches += 1
         return answer.size
 
     # --- one operation ---

@@ -56,7 +56,7 @@ class Load:
         self.job, self.phase = job, job.phase
         self._steps: Steps = warm_up._steps if warm_up else Steps(job, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
         self._steps.forget_counts()
-        self._poller = Poller()
+        self._poller = Poller(is_punctual=self.phase.rate > 0)
         self._buffer = bytearray(BUFFER_BYTES)
         self._lines: dict[int, _Line] = {}  # by descriptor
         self._idle: list[_Line] = []  # until an operation is due
@@ -67,6 +67,7 @@ class Load:
         rate = self.phase.rate * job.connections / max(1, self.phase.connections)
         self._gap_s = 1 / rate if rate else 0.0  # between operations that are due, on average
         self._due = job.begin_s
+        self._overdue = 0  # operations that were due before the end, and never began
         self._chance = random.Random(f"{job.seed} {job.process} {job.begin_s}")  # other moments in each round
         self.bytes = self.retried = 0
         self.errors: dict[str, int] = {}
@@ -102,6 +103,8 @@ class Load:
             until = tick_at
             if self._pausing or self._idle:
                 self._wake(now)
+                if not self._busy:
+                    break
                 until, now = min(until, self._next_wake()), time.monotonic()
             for descriptor, events in self._poller.wait(until - now if until > now else 0.0):
                 if descriptor in self._lines:
@@ -119,6 +122,7 @@ class Load:
             verified=steps.verified, mismatches=steps.mismatches, seconds=seconds, cpu_s=_cpu_s() - cpu,
             written=steps.written, counts=self.latency.counts, total_us=self.latency.total_us,
             longest_us=self.latency.longest_us, first_counts=self.first_byte.counts, keys=steps.keys,
+            overdue=self._overdue,
         )  # fmt: skip
 
     def _fold(self) -> None:
@@ -155,6 +159,9 @@ class Load:
                 self._ask(line, line.request)
             else:
                 self._proceed(line)
+        while self._gap_s and self._due < self._end <= now:
+            self._overdue += 1
+            self._due += self._chance.expovariate(1 / self._gap_s)
         while self._idle and (self._due <= now or now >= self._end):
             self._proceed(self._idle.pop(), self._due)
             self._due += self._chance.expovariate(1 / self._gap_s)
@@ -282,9 +289,11 @@ class Load:
 
 
 class Poller:
-    """epoll; where there is none, poll."""
+    """epoll; where there is none, poll. `is_punctual`: epoll alone sleeps to the next whole millisecond, which would
+    count as the latency of what was due before."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_punctual: bool = False) -> None:
+        self._is_punctual = is_punctual
         self._epoll = select.epoll() if hasattr(select, "epoll") else None
         self._poll = select.poll() if self._epoll is None else None
 
@@ -304,6 +313,8 @@ class Poller:
             watched.unregister(descriptor)
 
     def wait(self, seconds: float) -> list[tuple[int, int]]:
+        if self._epoll is not None and self._is_punctual:
+            return self._epoll.poll(0) if select.select([self._epoll], [], [], seconds)[0] else []
         if self._epoll is not None:
             return self._epoll.poll(seconds)
         assert self._poll is not None

@@ -36,11 +36,17 @@ from objstore.cli.main import EXIT_INTERRUPTED
 from objstore.cli.values import duration
 from objstore.config.kinds import parse_size
 from objstore.local.folder import locate
-from objstore.model.errors import InvalidRequest
+from objstore.model.errors import InvalidRequest, Unavailable
 from objstore.model.limits import MIB
 
+RATE_MAX = 1_000_000
 _USUAL = "put,get,range,head,list,delete"
 _HEADER = re.compile(r"(?ai)(?!x-amz-|(host|user-agent|content-length|transfer-encoding):)[0-9a-z-]+: [ -~]+")
+_WITH_KEYS = re.compile(r"[^/:]+:.*@")
+_NO_ENDPOINT = (
+    "an endpoint is http://ACCESS_KEY:SECRET@HOST:PORT, with the secret percent-encoded (%2F for /, %3A for :), "
+    "or the data folder of a cluster"
+)
 _KILL = re.compile(r"([a-z]\d+)@(\d+(?:\.\d+)?)s?")
 
 
@@ -129,19 +135,27 @@ async def _run(arguments: argparse.Namespace) -> int:
     limits = _limits(place, phases)
     measured: list[Measured] = []
     line = LiveLine()
+    failure: Unavailable | None = None
     async with Workers(arguments.processes) as workers:
         session = Session(place.endpoint, workers, arguments.processes, place.pids)
-        with _interruptible(session), contextlib.suppress(Ended):
-            async with session:
-                for phase in phases:
-                    measured.append(await measure_harmed(session, phase, line.show, place.cluster, kills))
-                    line.end()
-    result = _result(place, measured, limits, partial=session.is_over)
+        try:
+            with _interruptible(session), contextlib.suppress(Ended):
+                async with session:
+                    for phase in phases:
+                        measured.append(await measure_harmed(session, phase, line.show, place.cluster, kills))
+                        line.end()
+        except Unavailable as error:  # what was measured is shown first
+            if not measured:
+                raise
+            failure = error
+    result = _result(place, measured, limits, partial=session.is_over or len(measured) < len(phases))
+    print(encode_result(result).decode() if arguments.json else "\n".join(report.whole(result, plots=arguments.plot)))
     if arguments.output is not None:
         arguments.output.write_bytes(encode_result(result) + b"\n")
     if arguments.picture is not None and measured:
         picture.draw([result], arguments.picture)
-    print(encode_result(result).decode() if arguments.json else "\n".join(report.whole(result, plots=arguments.plot)))
+    if failure is not None:
+        raise failure
     return _verdict(measured)
 
 
@@ -209,11 +223,14 @@ def _interruptible(*sessions: Session) -> Iterator[None]:
         if all(session.is_over for session in sessions):
             task.cancel()
             return
-        print(f"\nending early; removing {' '.join(session.bucket for session in sessions)} ...", file=sys.stderr)
         for session in sessions:
             session.end_early()
+        with contextlib.suppress(OSError):  # the terminal may be gone
+            print(f"\nending early; removing {' '.join(session.bucket for session in sessions)} ...", file=sys.stderr)
 
     signals: tuple[signal.Signals, ...] = (signal.SIGINT, signal.SIGTERM)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+        signals += (signal.SIGHUP,)
     try:
         for one in signals:
             loop.add_signal_handler(one, interrupted)
@@ -259,8 +276,8 @@ def _phases(arguments: argparse.Namespace) -> list[Phase]:
         raise InvalidRequest("--size and --range take sizes such as 4KiB, --concurrency takes numbers") from None
     if min(connections) < 1 or arguments.processes < 1:
         raise InvalidRequest("connections and processes must be above 0")
-    if arguments.objects < 0 or arguments.rate < 0:
-        raise InvalidRequest("--objects and --rate cannot be below 0")
+    if arguments.objects < 0 or not 0 <= arguments.rate <= RATE_MAX:
+        raise InvalidRequest(f"--objects and --rate cannot be below 0, nor --rate above {RATE_MAX:,}")
     if any(range_size > size for size in sizes):
         raise InvalidRequest("--range is more than the size of an object")
     if wrong := [header for header in arguments.header if not _HEADER.fullmatch(header)]:
@@ -278,15 +295,18 @@ def _phases(arguments: argparse.Namespace) -> list[Phase]:
 
 
 def _place(given: str | None, server: str | None) -> Place:
-    by_pattern = partial(matching, server) if server else None
-    if given is not None and "://" in given:
-        where = urlsplit(given)
+    try:
+        by_pattern = partial(matching, re.compile(server).pattern) if server else None
+    except re.error as error:
+        raise InvalidRequest(f"--server {server!r} is no regular expression: {error}") from None
+    if given is not None and ("://" in given or _WITH_KEYS.match(given)):
+        try:
+            where = urlsplit(given)
+            port = where.port or (443 if where.scheme == "https" else 80)
+        except ValueError:  # its words may hold the secret
+            raise InvalidRequest(_NO_ENDPOINT) from None
         if where.scheme not in ("http", "https") or not where.hostname or not where.username or not where.password:
-            raise InvalidRequest(
-                "an endpoint is http://ACCESS_KEY:SECRET@HOST:PORT, with %2F for / and %3A for : in the secret, "
-                "or the data folder of a cluster"
-            )
-        port = where.port or (443 if where.scheme == "https" else 80)
+            raise InvalidRequest(_NO_ENDPOINT)
         secret, _, token = map(unquote, where.password.partition(":"))
         return Place(
             Endpoint(

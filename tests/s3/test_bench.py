@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import re
 import subprocess
 import sys
 import time
@@ -294,13 +295,54 @@ def test_the_command(url: str, tmp_path, capsys: pytest.CaptureFixture[str]) -> 
         (["run", "http://a:b@127.0.0.1:1", "--operations", "repair"], "data folder"),
         (["compare", *["http://a:b@127.0.0.1:1"] * 2, "--operations", "degraded"], "objstore bench run"),
         (["run", "http://a:b@127.0.0.1:1", "--rate", "-1"], "below 0"),
+        (["run", "http://a:b@127.0.0.1:1", "--rate", "inf"], "above"),
+        (["run", "http://a:b@127.0.0.1:1", "--server", "("], "no regular expression"),
+        (["run", "a:hush@127.0.0.1:1"], "ACCESS_KEY:SECRET@"),
+        (["run", "http://a:hush[@127.0.0.1:1"], "percent-encoded"),
+        (["run", "http://a:hush@127.0.0.1:9o"], "HOST:PORT"),
         (["run", "http://a:b@127.0.0.1:1", "--picture", "x.gif"], ".svg"),
         (["report", "pyproject.toml"], "not the result of a bench"),
     ],
 )  # fmt: skip
 def test_bad_input_is_said_what_to_do_about(words: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["bench", *words]) == 2
-    assert said in capsys.readouterr().err
+    shown = capsys.readouterr().err
+    assert said in shown and "hush" not in shown
+
+
+def failing(engine: MemoryEngine, monkeypatch: pytest.MonkeyPatch, name: str, error: Exception, times: int) -> None:
+    works, left = getattr(engine, name), list(range(times))
+
+    async def instead(*given: Any, **more: Any) -> Any:
+        if left:
+            left.pop()
+            raise error
+        return await works(*given, **more)
+
+    monkeypatch.setattr(engine, name, instead)
+
+
+@pytest.mark.parametrize("refusals", [1, 9])
+def test_a_bucket_is_removed_in_spite_of_a_refusal_and_figures_are_shown_though_it_is_not(
+    engine: MemoryEngine, url: str, refusals: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("objstore.bench.session.PAUSES_S", (0.0, 0.0))
+    failing(engine, monkeypatch, "delete_bucket", Unavailable("busy"), refusals)
+    with_keys = url.replace("//", f"//{ACCESS_KEY}:{quote(SECRET_KEY, safe='')}@")
+    code = main(["bench", "run", with_keys, "--operations", "put", "--duration", "0.1s", "--warmup", "0s"])
+    shown = capsys.readouterr()
+    assert "op/s" in shown.out
+    assert (code, len(buckets(url)), "is left" in shown.err) == ((0, 0, False) if refusals == 1 else (4, 1, True))
+
+
+def test_errors_of_the_warm_up_count_and_a_comparison_shows_them(
+    engine: MemoryEngine, url: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    failing(engine, monkeypatch, "put_object", InvalidRequest("no"), 1)
+    with_keys = url.replace("//", f"//{ACCESS_KEY}:{quote(SECRET_KEY, safe='')}@")
+    load = ["--operations", "put", "--duration", "0.1s", "--warmup", "0.5s", "--rounds", "1"]
+    assert main(["bench", "compare", with_keys, with_keys, *load]) == 1
+    assert re.search(r"A, put 4KiB, 16 connections: 1 x 400 \w+ \(in the warm-up\)\n$", capsys.readouterr().out)
 
 
 def test_nobody_there(capsys: pytest.CaptureFixture[str]) -> None:

@@ -19,3 +19,14 @@ def test_pieces_have_the_size_and_the_digest(size: int) -> None:
 def test_other_keys_and_other_runs_are_other_bytes() -> None:
     digests = {Content(seed).digest(key, 4096) for seed in (1, 2) for key in ("a", "b")}
     assert len(digests) == 4
+
+
+def test_no_range_is_that_of_another_key_or_another_part() -> None:
+    starts = (100, 100 + PATTERN_BYTES, 100 + 2 * PATTERN_BYTES)
+    assert len({Content(1).digest(key, start + 64, start=start) for key in "ab" for start in starts}) == 6
+
+
+@pytest.mark.parametrize("start", [3, 16, PATTERN_BYTES - 1, PATTERN_BYTES + 9])
+def test_a_range_is_a_piece_of_the_whole(start: int) -> None:
+    content, size = Content(7), 2 * PATTERN_BYTES + 123
+    assert b"".join(content.pieces("a", size, start=start)) == b"".join(content.pieces("a", size))[start:]

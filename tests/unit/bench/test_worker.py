@@ -79,6 +79,18 @@ def test_an_upload_whose_end_says_200_and_then_an_error_has_failed() -> None:
     assert (done.ops, done.retried, done.errors) == (0, 0, {"200 InternalError": 1})
 
 
+@pytest.mark.parametrize("operation", ["get", "range", "list"])
+def test_an_answer_that_is_something_else_is_a_mismatch_also_without_digests(operation: str) -> None:
+    wrong = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n<Error/>"
+    assert load(Phase(operation, SIZE, 1, 60.0, 0.0), [(0, wrong)]).mismatches == 1
+
+
+def test_at_a_rate_what_never_began_is_counted_and_the_end_waits_for_no_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker, "TICK_S", 30.0)
+    done = load(Phase("get", SIZE, 1, 60.0, 0.0, rate=1000), [(0.2, GOOD)])
+    assert done.ops == 1 and done.overdue > 100 and done.seconds < 30
+
+
 def test_no_round_asks_for_what_the_one_before_has_left_in_caches() -> None:
     def keys(begin_s: float) -> set[str]:
         job = Job(Endpoint("x", "host", 1, "key", "secret"), "b", "", PHASE, SEED, 0, 1, [100_000], 0, begin_s)
