@@ -207,7 +207,7 @@ class Rebuilder:
                 return header
             except Corrupt as error:
                 problem = error
-                await self._accuse(node, job.fragment(shard))
+                await _accuse(self._calls, node, job.fragment(shard))
             except ObjstoreError as error:
                 problem = error
         raise problem
@@ -280,19 +280,21 @@ class Rebuilder:
             for shard, error in bad.items():
                 node = read.pop(shard).node
                 source.drop(shard, node, error)
-                await self._accuse(node, job.fragment(shard))
+                await _accuse(self._calls, node, job.fragment(shard))
 
     async def _verify(self, node: NodeId, fragment: bytes, epoch: int = 0, timeout_s: float = VERIFY_TIMEOUT_S) -> None:
         await ask(self._calls, node, FragVerify(fragment, epoch), Ok, timeout_s=timeout_s)
 
-    async def _accuse(self, node: NodeId, fragment: FragmentId) -> None:
-        """Bytes from there do not verify: let the node look itself. If it is the disk, the fragment is quarantined."""
-        try:
-            await self._verify(node, fragment.pack())
-        except (Corrupt, NotFound) as error:
-            log.warning("shard %d of %s on node %s is bad: %s", fragment.shard, fragment.blob.hex(), node, error)
-        except ObjstoreError as error:
-            log.info("node %s could not check a fragment: %s", node, error)
+
+async def _accuse(calls: Calls, node: NodeId, fragment: FragmentId) -> None:
+    """Bytes from there do not verify, or cannot be read: let the node look itself. If it is the disk, the fragment is
+    quarantined."""
+    try:
+        await ask(calls, node, FragVerify(fragment.pack()), Ok, timeout_s=VERIFY_TIMEOUT_S)
+    except (Corrupt, NotFound) as error:
+        log.warning("shard %d of %s on node %s is bad: %s", fragment.shard, fragment.blob.hex(), node, error)
+    except ObjstoreError as error:
+        log.info("node %s could not check a fragment: %s", node, error)
 
 
 class _Source:
@@ -349,6 +351,8 @@ class _Source:
             if isinstance(error, DeadlineExceeded):
                 took_s[node] = self._now() - began
             self.drop(shard, node, error)
+            if isinstance(error, Corrupt):
+                await _accuse(self._calls, node, self._job.fragment(shard))
             return None
         took_s[node] = self._now() - began
         return Read(node, raw)

@@ -18,7 +18,7 @@ from typing import NamedTuple, TypeVar
 
 from objstore.codec.envelope import EnvelopeHeader, fragment_of, shape_of
 from objstore.model import limits
-from objstore.model.errors import Corrupt, InvalidRequest, NotFound, ObjstoreError
+from objstore.model.errors import Corrupt, InvalidRequest, NotFound, ObjstoreError, Unavailable
 from objstore.model.manifest import FragmentId
 from objstore.model.places import volume_path
 from objstore.node import index
@@ -288,6 +288,8 @@ class FragmentStore:
             number = held.extent.volume  # nothing more goes into it; `quarantine_lost` sees to the rest of what it had
             self._lost |= self._volumes.close_lost({number: self._volumes.expected().get(number, 0)}, {})
             return Damage("missing", f"{volume_path(number)} is gone")
+        except PermissionError as error:  # says nothing of the bytes, and nothing comes back from quarantine
+            raise Unavailable(f"This node may not read its volumes ({error}); give them back to its user.") from error
         except OSError as error:
             if error.errno in SHORTAGES:
                 raise shortage(error) from error

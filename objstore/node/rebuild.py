@@ -7,6 +7,9 @@ does not verify, or is found sound). Registers are not rebuilt: an acceptor that
 name, which is why `objstore.node.identity` gives the node a new one; `objstore.node.lost` reads the journal of the old
 one.
 
+What lies within the length of an envelope that does not verify may be a fragment, written there after a crash had cut
+the first one short; or bytes of a client, such as a copy of volumes. So it replaces no other, and proves no cluster.
+
 Interrupted, it simply starts over.
 """
 
@@ -58,13 +61,15 @@ def rebuild_index(disk: Disk, kv: KV, cluster_id: str, partitions: int) -> Rebui
             result.fragments + len(batch),
         )
         file = disk.open(volume_path(number))
-        for held, header in _envelopes(file, number, result):
+        for held, header, is_within in _envelopes(file, number, result):
+            fragment = fragment_of(header).pack()
+            if is_within and (header.cluster_id != cluster_id or fragment in batch or index.find(kv, fragment)):
+                continue
             if header.cluster_id != cluster_id:
                 raise Fatal(
                     f"The volumes in this data folder belong to cluster {header.cluster_id}, not to {cluster_id}; "
                     "give the node another folder."
                 )
-            fragment = fragment_of(header).pack()
             batch[fragment] = held._replace(partition=index.partition_of(fragment, partitions))
             if len(batch) == _BATCH:
                 _store(kv, batch, result)
@@ -88,11 +93,12 @@ def _store(kv: KV, batch: dict[bytes, Held], result: Rebuilt) -> None:
     batch.clear()
 
 
-def _envelopes(file: File, number: int, result: Rebuilt) -> Iterator[tuple[Held, EnvelopeHeader]]:
-    """Every whole envelope of a volume, in order."""
+def _envelopes(file: File, number: int, result: Rebuilt) -> Iterator[tuple[Held, EnvelopeHeader, bool]]:
+    """Every whole envelope of a volume, in order; and whether it begins within one that is not whole."""
     read, size = _ReadAhead(salvage.reader(file)), file.size()
-    offset = 0
+    offset = damaged_until = 0
     while (start := _next_magic(read, offset, size)) is not None:
+        length = 0
         try:
             header, header_length = decode_header(read(HEADER_BYTES_MAX, start))
             length = header_length + shape_of(header).body_length(header.shard)
@@ -102,9 +108,9 @@ def _envelopes(file: File, number: int, result: Rebuilt) -> Iterator[tuple[Held,
         except Corrupt as error:
             result.damaged += 1
             logger.warning("Volume %d at %d: %s; skipped", number, start, error)
-            offset = start + BLOCK
+            offset, damaged_until = start + BLOCK, max(damaged_until, start + length)
             continue
-        yield Held(0, Extent(number, start, length), header_length, header.created_ms), header
+        yield Held(0, Extent(number, start, length), header_length, header.created_ms), header, start < damaged_until
         offset = start + padded(length)
 
 

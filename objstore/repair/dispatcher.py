@@ -306,6 +306,8 @@ class Dispatcher:
             self._rescuers[segment] = self._inventory.rescuers(segment)
         if (why := _why_not(plan)) is not None:
             self._parking.park(segment, why, self._inventory.flaws[segment])
+            if self._seen != (self._inventory.generation, self._silence):
+                self._seen = None  # it may be as before again by the next look, and nothing would bring this back
             if not plan.trim:
                 self.failures.pop(segment, None)
         return None
@@ -330,9 +332,11 @@ class Dispatcher:
         job, work = running.job, running.work
         try:
             await self._pace.pay(0)  # what earlier jobs owe
-            stored = await self._rebuilder.run(job, work.slot, self._pace.window_bytes)
+            with self._inventory.holdings.watching(segment) as went:
+                stored = await self._rebuilder.run(job, work.slot, self._pace.window_bytes)
             for one in stored:
-                self._inventory.holdings.note_stored(one.node, job.partition, one.fragment)
+                if (one.node, one.fragment) not in went:
+                    self._inventory.holdings.note_stored(one.node, job.partition, one.fragment)
             self._books.finished(running.kind, work.written * running.scale, work.held_s, stored)
         except ObjstoreError as error:
             self._fail(segment, str(error), running.kind)

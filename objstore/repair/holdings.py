@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 
 from objstore.model.ids import NodeId
 
@@ -26,6 +27,7 @@ class Holdings:
         self._counts: dict[NodeId, int] = {}
         self._notes: dict[tuple[NodeId, int], int] = {}
         self._noted: dict[NodeId, dict[bytes, bool]] = {}  # since it was last asked: whether a fragment is there
+        self._watched: dict[bytes, set[tuple[NodeId, bytes]]] = {}  # by segment
 
     def set_list(self, node: NodeId, partition: int, fragments: bytes) -> None:
         """All that the node holds of a partition."""
@@ -54,9 +56,20 @@ class Holdings:
         if noted and any(noted.get(fragment, is_here) != is_here for _, fragment, is_here in told):
             return False
         for partition, fragment, is_here in told:
+            if not is_here and fragment[:-1] in self._watched:
+                self._watched[fragment[:-1]].add((node, fragment))
             self._note_read(node, partition)
             self._turn(node, partition, fragment, is_here)
         return True
+
+    @contextmanager
+    def watching(self, segment: bytes) -> Iterator[set[tuple[NodeId, bytes]]]:
+        """Its fragments of which nodes tell meanwhile that they went: a job may have stored one long before it ends."""
+        self._watched[segment] = went = set[tuple[NodeId, bytes]]()
+        try:
+            yield went
+        finally:
+            del self._watched[segment]
 
     def note_stored(self, node: NodeId, partition: int, fragment: bytes) -> None:
         """Repair stored and verified a fragment: known before the node says so."""

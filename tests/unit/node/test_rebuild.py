@@ -7,8 +7,10 @@ from random import Random
 
 import pytest
 
+from objstore.codec.envelope import seal
 from objstore.model.errors import Fatal
 from objstore.model.manifest import FragmentId
+from objstore.model.places import volume_path
 from objstore.node import index
 from objstore.node.journal import FOLDER
 from objstore.node.rebuild import rebuild_index
@@ -30,7 +32,7 @@ from objstore.wire.messages import (
 )
 from tests.sim.disk import SimDisk, SimFile
 from tests.sim.kv import SimKV
-from tests.unit.node.rig import BITS, CLUSTER, Rig, ask, ballot, blob_in, run, whole
+from tests.unit.node.rig import BITS, CLUSTER, Rig, ask, ballot, blob_in, envelope, run, whole
 from tests.unit.node.test_registers import key
 
 PARTITIONS = 1 << BITS
@@ -239,5 +241,26 @@ def test_an_envelope_larger_than_one_read_is_found() -> None:
         fresh = SimKV(TABLES)
         assert rebuild_index(rig.disk, fresh, CLUSTER, PARTITIONS).fragments == 3
         assert rows(fresh) == rows(rig.rows)
+
+    run(main())
+
+
+@pytest.mark.parametrize("cluster", [CLUSTER, "d" * 32])
+def test_an_envelope_among_the_bytes_of_a_client_replaces_nothing_and_stops_no_start(cluster: str) -> None:
+    async def main() -> None:
+        rig = Rig()
+        node = await rig.open()
+        victim, outer = FragmentId(blob_in(3), 0, 0), FragmentId(blob_in(3, 1), 0, 0)
+        await ask(node, FragPut(3, victim.pack()), whole(victim))
+        header, cells = envelope(outer, 400_000, cell_size=1 << 16)
+        cell = (bytes(BLOCK - len(header)) + whole(victim, fill=99, cluster=cluster)).ljust(1 << 16, b"x")
+        await ask(node, FragPut(3, outer.pack()), b"".join((header, cell, seal(outer, 0, cell), *cells[1:])))
+        true, around = rig.held(victim.pack()), rig.held(outer.pack())
+        assert around is not None
+        await node.close()
+        rig.sim_disk.flip(volume_path(around.extent.volume), around.extent.offset + around.extent.length - 20)
+        kv = SimKV(TABLES)
+        assert rebuild_index(rig.disk, kv, CLUSTER, PARTITIONS).fragments == 1
+        assert index.find(kv, victim.pack()) == true
 
     run(main())

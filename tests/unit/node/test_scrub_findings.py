@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 
 import pytest
 
+from objstore.model.errors import Unavailable
 from objstore.model.manifest import FragmentId
 from objstore.model.scrubbing import ScrubControl, ScrubFound, ScrubMode
 from objstore.node import index
@@ -15,7 +17,7 @@ from objstore.node.service import NodeService
 from objstore.node.volumes import padded
 from objstore.wire.messages import FragDelete, FragPut, FragRead, FragVerify, RegChanges
 from tests.sim.loop import run
-from tests.unit.node.rig import Rig, ask, blob_in, whole
+from tests.unit.node.rig import Rig, ask, blob_in, whole, with_node
 from tests.unit.node.test_scrub import ROOM
 
 
@@ -160,3 +162,18 @@ def test_a_node_that_is_configured_not_to_scrub_says_so_and_does_not() -> None:
         await node.close()
 
     run(main, 22)
+
+
+def test_volumes_that_may_not_be_opened_are_not_taken_for_damaged(monkeypatch: pytest.MonkeyPatch) -> None:
+    def denied(number: int) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    async def test(rig: Rig, node: NodeService) -> None:
+        name = FragmentId(blob_in(3), 0, 0)
+        await ask(node, FragPut(3, name.pack()), whole(name))
+        with monkeypatch.context() as patch, pytest.raises(Unavailable, match="may not read"):
+            patch.setattr(node._volumes, "look_up", denied)
+            await ask(node, FragVerify(name.pack()))
+        await ask(node, FragVerify(name.pack()))
+
+    with_node(test)

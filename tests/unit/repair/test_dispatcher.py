@@ -478,3 +478,14 @@ def test_a_node_whose_deletes_hang_does_not_keep_the_surplus_copies_of_others() 
         assert 0 < len(hung) == len(bench.inventory.flaws) < 100
 
     run(main, 1)
+
+
+def test_what_was_parked_while_nodes_were_full_for_a_moment_comes_back() -> None:
+    async def main() -> None:
+        bench = Bench(120, size=90)
+        answers = iter([Silence(), Silence(full=frozenset(NODES), closed=frozenset(NODES))])
+        bench.dispatcher._ask_silence = lambda: next(answers, Silence())
+        await bench.work(100)
+        assert bench.debt == 0
+
+    run(main, 1)
