@@ -8,7 +8,7 @@ from math import inf
 
 from objstore.engine.engine import Engine
 from objstore.engine.types import ObjectInfo
-from objstore.model.errors import InvalidPart, NoSuchUpload, ObjstoreError
+from objstore.model.errors import GivenUp, InvalidPart, NoSuchUpload, ObjstoreError
 from tests.sim.history import etag_of
 from tests.sim.linearize import Op
 from tests.sim.workload import KEYS, REFUSED, UNKNOWN, Workload, body, write_condition
@@ -74,7 +74,7 @@ async def _put_part(work: Workload, key: str, name: str, number: int, data: byte
 
     try:
         etag = await history.run("part", await work.gateway(), operation)
-    except UNKNOWN:
+    except (*UNKNOWN, GivenUp):  # as a PUT: these repairers give up what is seconds old
         history.failed += 1
         return False
     except ObjstoreError as error:
