@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from gateway.handlers.callers import Caller, Client
 from gateway.port import Engine
 from gateway.s3 import acls, policies
-from gateway.s3.actions import Need, needs
+from gateway.s3.actions import Need, needs, of_object
 from gateway.s3.errors import S3Error
 from gateway.s3.operations import Operation
 from gateway.s3.policies import Decision, Policy, Request
@@ -126,6 +126,15 @@ class Access:
         decision, why = await self.decide(need, tags)
         if not decision.allowed:
             raise self._denied(need, decision, why)
+
+    async def check_tags_along(
+        self, tags: Mapping[str, str], bucket: str, key: str, version_id: str | None = None
+    ) -> None:
+        """Those that come along from this source need leave as if they were read there and given to the target."""
+        target = self._target
+        assert target.bucket is not None and target.key is not None
+        await self.check(of_object("GetObjectTagging", bucket, key, version_id))
+        await self.check(of_object("PutObjectTagging", target.bucket, target.key), tags)
 
     async def decide(self, need: Need, tags: Mapping[str, str] | None = None) -> tuple[Decision, str]:
         of_bucket, block = await self._bucket_policy(need)

@@ -15,7 +15,7 @@ from gateway.handlers.encryption import sealing_for_write, sealing_of_source, sh
 from gateway.handlers.lifecycle import expiration_headers
 from gateway.handlers.locks import lock_for_write
 from gateway.handlers.responses import Document, answer_in_time
-from gateway.s3 import actions, answers, checksums, tags
+from gateway.s3 import answers, checksums, tags
 from gateway.s3.conditions import check_source, write_condition
 from gateway.s3.errors import S3Error
 from gateway.s3.listing import part_number
@@ -100,7 +100,8 @@ async def _prepared(call: Call) -> _Copy:
     headers = copied_headers(call.headers, info.headers) | await acl_for_write(call)
     tagged = tags.of_copy(call.headers, info.tags)
     if tagged and not tags.are_replaced(call.headers):
-        await _check_tags(call, tagged)
+        source = copy_source(call.headers["x-amz-copy-source"])
+        await call.access.check_tags_along(tagged, source.bucket, source.key, source.version_id)
     lock = await lock_for_write(call)
     condition = write_condition(call.headers)
     if to_itself and copy_source(call.headers["x-amz-copy-source"]).version_id in (None, "null"):  # others never change
@@ -194,13 +195,6 @@ async def _source(call: Call) -> ObjectInfo:
         raise
     check_source(call.headers, "x-amz-copy-source-if-", info.etag, info.modified_ms)
     return info
-
-
-async def _check_tags(call: Call, tagged: Mapping[str, str]) -> None:
-    """Those that come along with a copy need leave as if they were read there and given here. S3Error AccessDenied."""
-    source = copy_source(call.headers["x-amz-copy-source"])
-    await call.access.check(actions.of_object("GetObjectTagging", source.bucket, source.key, source.version_id))
-    await call.access.check(actions.of_object("PutObjectTagging", call.bucket, call.key), tagged)
 
 
 def _source_headers(info: ObjectInfo) -> dict[str, str]:

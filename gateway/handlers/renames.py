@@ -45,8 +45,7 @@ async def rename_object(call: Call) -> web.StreamResponse:
 async def _check_what_comes_along(call: Call, info: ObjectInfo) -> None:
     """Tags and an ACL need leave under the new key. S3Error AccessDenied."""
     if info.tags:
-        await call.access.check(actions.of_object("GetObjectTagging", call.bucket, info.key))
-        await call.access.check(actions.of_object("PutObjectTagging", call.bucket, call.key), info.tags)
+        await call.access.check_tags_along(info.tags, call.bucket, info.key)
     if info.headers.get(acls.STORED) and acl_of(await call.engine.get_bucket(call.bucket, fresh=False)) is not None:
         await call.access.check(actions.of_object("PutObjectAcl", call.bucket, call.key))
 
