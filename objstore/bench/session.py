@@ -75,7 +75,7 @@ class Session:
         self._written: dict[int, list[int]] = {}  # by size, then by process
 
     async def __aenter__(self) -> Session:
-        answer = await self._ask("PUT", "")
+        answer = await self._ask("PUT", "", body=_located(self.endpoint.region))
         if answer.status != 200:
             self._hang_up()
             raise InvalidRequest(f"{self.endpoint.name} does not make a bucket: {_problem(answer)}")
@@ -220,11 +220,18 @@ class Session:
         raise AssertionError
 
     async def _remove_objects(self) -> None:
+        keys: list[str] = []
+        repeats = 0
         while True:
             page = await self._ask("GET", "", (("list-type", "2"),))
-            keys = texts_of("Key", page)
+            deleted, keys = keys, texts_of("Key", page)
             if page.status != 200 or not keys:
                 return
+            repeats = repeats + 1 if keys == deleted else 0
+            if repeats > len(PAUSES_S):
+                raise Unavailable(f"objects of the bucket {self.bucket} are left: {keys[0]} is listed though deleted")
+            if repeats:  # lists of some servers lag
+                await asyncio.sleep(PAUSES_S[repeats - 1])
             named = "".join(f"<Object><Key>{html.escape(key)}</Key></Object>" for key in keys)
             body = f"<Delete><Quiet>true</Quiet>{named}</Delete>".encode()
             digest = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest())
@@ -340,6 +347,14 @@ def _errors(done: Sequence[Done]) -> dict[str, int]:
 
 def _share(whole: int, count: int, number: int) -> int:
     return whole // count + (number < whole % count)
+
+
+def _located(region: str) -> bytes:
+    """The body of CreateBucket: S3 wants it in every region but its first, and refuses it there."""
+    if region == "us-east-1":
+        return b""
+    constraint = f"<LocationConstraint>{html.escape(region)}</LocationConstraint>"
+    return f"<CreateBucketConfiguration>{constraint}</CreateBucketConfiguration>".encode()
 
 
 def _problem(answer: Answer) -> str:

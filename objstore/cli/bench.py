@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
@@ -190,25 +191,31 @@ async def _compare(arguments: argparse.Namespace) -> int:
     limits = _limits(places[0], phases)
     found: tuple[list[Measured], list[Measured]] = ([], [])
     line = LiveLine()
+    failure: Unavailable | None = None
     async with Workers(arguments.processes) as workers:
         a, b = (Session(place.endpoint, workers, arguments.processes, place.pids) for place in places)
-        with _interruptible(a, b), contextlib.suppress(Ended):
-            async with a, b:
-                for phase in phases:
-                    for _ in range(arguments.rounds):
-                        for session, into in ((a, found[0]), (b, found[1])):
-                            into.append(await session.measure(phase, line.show))
-                            line.end()
+        try:
+            with _interruptible(a, b), contextlib.suppress(Ended):
+                async with a, b:
+                    for phase, _, side in product(phases, range(arguments.rounds), (0, 1)):
+                        found[side].append(await (a, b)[side].measure(phase, line.show))
+                        line.end()
+        except Unavailable as error:  # what was measured is shown first
+            if not all(found):
+                raise
+            failure = error
     print(f"A {places[0].endpoint.name}\nB {places[1].endpoint.name}\n")
     print("\n".join(report.compared(*found)))
     results = [
-        _result(place, list(measured), limits, partial=a.is_over)
+        _result(place, list(measured), limits, partial=a.is_over or len(measured) < len(phases) * arguments.rounds)
         for place, measured in zip(places, found, strict=True)
     ]  # fmt: skip
     if arguments.output is not None:
         arguments.output.write_bytes(b"".join(encode_result(one) + b"\n" for one in results))
     if arguments.picture is not None and all(found):
         picture.draw(results, arguments.picture)
+    if failure is not None:
+        raise failure
     return _verdict([*found[0], *found[1]])
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import math
 import os
 import re
@@ -11,7 +12,7 @@ import sys
 import time
 from collections.abc import Iterator
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 from urllib.parse import quote, urlsplit
 
 import boto3
@@ -19,6 +20,7 @@ import msgspec
 import pytest
 from botocore.config import Config
 
+from gateway.s3.bodies import parse_create_bucket
 from objstore.bench.model import TICK_S, Endpoint, Measured, Phase, Tick
 from objstore.bench.multipart import PART_BYTES
 from objstore.bench.processes import Workers, with_children
@@ -28,7 +30,7 @@ from objstore.bench.session import Ended, Happening, Session
 from objstore.cli.main import main
 from objstore.model.errors import InsufficientStorage, InvalidPart, InvalidRequest, Unavailable
 from tests.s3 import sessions
-from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway
+from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, SETTINGS, local_gateway
 from tests.s3.memory_engine import MemoryEngine
 
 PHASE = Phase("put", 20_000, 4, 0.4, 0.1, verify=True)
@@ -333,6 +335,33 @@ def test_a_bucket_is_removed_in_spite_of_a_refusal_and_figures_are_shown_though_
     shown = capsys.readouterr()
     assert "op/s" in shown.out
     assert (code, len(buckets(url)), "is left" in shown.err) == ((0, 0, False) if refusals == 1 else (4, 1, True))
+
+
+def test_a_comparison_is_shown_though_a_server_goes_on_listing_what_was_deleted(
+    url: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("objstore.bench.session.PAUSES_S", (0.0, 0.0))
+    monkeypatch.setattr("gateway.handlers.objects._delete_all", AsyncMock(return_value=[]))
+    with_keys = url.replace("//", f"//{ACCESS_KEY}:{quote(SECRET_KEY, safe='')}@")
+    load = ["--operations", "put", "--duration", "0.1s", "--warmup", "0s", "--rounds", "1"]
+    assert main(["bench", "compare", with_keys, with_keys, *load]) == 4
+    shown = capsys.readouterr()
+    assert "A/B" in shown.out and "is listed though deleted" in shown.err
+
+
+@pytest.mark.parametrize(("region", "named"), [("us-east-1", ""), ("eu-west-1", "eu-west-1")])
+def test_the_bucket_is_made_in_the_region_as_s3_wants_it(
+    engine: MemoryEngine, region: str, named: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("gateway.handlers.buckets.parse_create_bucket", parse := Mock(wraps=parse_create_bucket))
+
+    async def run(where: Endpoint) -> None:
+        async with Workers(1) as workers, Session(where, workers, 1):
+            pass
+
+    with local_gateway(engine, dataclasses.replace(SETTINGS, region=region)) as gateway:
+        asyncio.run(run(msgspec.structs.replace(endpoint(gateway.url), region=region)))
+    assert parse_create_bucket(*parse.call_args.args).location == named
 
 
 def test_errors_of_the_warm_up_count_and_a_comparison_shows_them(
