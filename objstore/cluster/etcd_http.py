@@ -6,7 +6,8 @@ unknown, and that is what the caller is told. Invariants:
 
 - every member has `ATTEMPT_S` to answer, whatever state it is in;
 - a member that is cut off from the majority refuses at once (`LEADER_HEADER`), so it is as good as one that is down;
-- a token that has expired is replaced, once per attempt;
+- a token that has expired is replaced, once per attempt; so is one with which no member answered in time. It names a
+  place in the log of etcd, and one that is new or came back from a copy does not refuse it, but waits to get there;
 - a login goes on when its request has no time left, and serves the next one. To compare a password takes a member a
   tenth of a second of work, on purpose, and it does that to the end whoever waits: were slow logins given up and begun
   anew, all processes that lost their tokens together (a member was restarted) would keep each other from getting one.
@@ -146,6 +147,8 @@ class EtcdHttp:
                         raise (DeadlineExceeded if late else Unreachable)(text) from error
                 self.leave(endpoint)
             if not soon or loop.time() >= give_up_at:
+                if late:
+                    self._token = ""
                 text = "; ".join(f"{endpoint}: {problem}" for endpoint, problem in problems.items())
                 raise (DeadlineExceeded if late else Unreachable)(f"no member of etcd can be asked: {text}")
             await asyncio.sleep(PAUSE_S)

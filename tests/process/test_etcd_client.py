@@ -220,6 +220,28 @@ def test_passwords(tmp_path: Path) -> None:
                 read_all(access, 5.0)
 
 
+def test_a_token_of_an_etcd_that_was_replaced_is_given_up(tmp_path: Path) -> None:
+    """A token names a place in the log of etcd. One that is new, or came back from a copy, has a shorter log: it does
+    not refuse that token, but waits until it gets there."""
+    with etcd.running(tmp_path / "etcd") as single:
+        for _ in range(50):
+            _ask(None, single.urls[0], "/v3/kv/put", {"key": "aw=="})
+        add_users(single.urls[0])
+
+        async def body(co: EtcdCoordinator) -> None:
+            assert await co.put("k", b"1") is not None
+            single.kill()
+            shutil.rmtree(tmp_path / "etcd" / "e1")
+            single.start()
+            single.wait_serving()
+            add_users(single.urls[0])
+            for _ in range(2):  # one finds no answer, one that the revision fell
+                await asyncio.gather(co.get("k"), return_exceptions=True)
+            assert await co.get("k") is None
+
+        use(EtcdAccess(tuple(single.urls), NAMESPACE, user="objstore", password="a secret"), body)
+
+
 def make_certificates(folder: Path) -> None:
     """ca, server (for 127.0.0.1), client, nameless (a client without CommonName); other: an authority that signed none
     of them."""
