@@ -119,7 +119,7 @@ class Heartbeat:
         self._looked += 1
         if self._published is not None and self._looked >= BEATS_PER_LOOK:
             self._looked = 0
-            if not await self._is_there():
+            if not await self._is_there(self._published[0]):
                 self._published = None
         value = self._make_value()
         if self._published is None or self._published[0] != value:
@@ -129,13 +129,14 @@ class Heartbeat:
         self._silent = False
         self._heard_at = asyncio.get_running_loop().time()
 
-    async def _is_there(self) -> bool:
+    async def _is_there(self, value: bytes) -> bool:
         """The key may have gone although the lease lives: a late message of a former process of this name can
-        have put it under that process's lease, which then ended."""
+        have put it under that process's lease, which then ended. Or it has an earlier value, by a late message of this
+        process, or from a copy that the coordinator came back from."""
         found = await self._coordinator.get(self._key)
         if found is not None and found.lease != self._lease:
             self._complain()
-        return found is not None and found.lease == self._lease
+        return found is not None and (found.lease, found.value) == (self._lease, value)
 
     def _complain(self) -> None:
         log.error("another process registers as %s too; only one may have this identity: stop one", self._key)

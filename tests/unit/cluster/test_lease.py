@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from copy import deepcopy
 
 import pytest
 
@@ -92,6 +93,19 @@ def test_after_an_absence_of_the_coordinator_it_registers_again() -> None:
         assert world.shown is None
         world.coordinator.away = False
         await until(lambda: world.shown == b"1" and world.heartbeat.registered, "registered again")
+
+    run(body)
+
+
+def test_an_earlier_value_that_came_back_under_the_same_lease_is_replaced() -> None:
+    """A copy of etcd has the leases too; and a put that was given up may arrive after the next one."""
+
+    async def body(world: World) -> None:
+        copy = deepcopy(world.coordinator.store)
+        world.value = b"2"
+        await until(lambda: world.shown == b"2", "the new value")
+        world.coordinator.store = copy
+        await until(lambda: world.shown == b"2", "the new value again")
 
     run(body)
 
