@@ -16,6 +16,8 @@ from objstore.repair.record import Record
 
 log = logging.getLogger(__name__)
 
+PUBLISHED_PER_LOOK = 15  # whether the pages are still those that were put
+
 
 def use_of(state: KeyState) -> Use:
     """What the versions of one key are."""
@@ -73,12 +75,21 @@ class UsageBoard:
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._put: dict[int, UsagePage] = {}
+        self._published = 0
 
     async def publish(self, found: dict[bytes, BucketUse], as_of_ms: int) -> None:
         """Raises ObjstoreError when the coordinator does not answer; the head, with the time, is put last."""
+        self._published += 1
+        if self._published % PUBLISHED_PER_LOOK == 0:
+            await self._look()
         for number, page in enumerate(in_pages(found)):
             if self._put.get(number) != page:
                 self._put.pop(number, None)  # it is not known what is there, until the answer
                 await self._coordinator.put(f"{USAGE}{number:02}", encode_usage(page))
                 self._put[number] = page
         await self._coordinator.put(USAGE_HEAD_KEY, encode_usage(head_of(found, as_of_ms)))
+
+    async def _look(self) -> None:
+        """A former leader may have put a page late, or the coordinator have come back from a copy."""
+        there = {entry.key: entry.value for entry in (await self._coordinator.range(USAGE))[0]}
+        self._put = {n: page for n, page in self._put.items() if there.get(f"{USAGE}{n:02}") == encode_usage(page)}

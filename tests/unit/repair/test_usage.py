@@ -141,6 +141,23 @@ def test_only_pages_that_changed_are_put_again_and_the_time_always() -> None:
     assert run(main, 1)[0] == ([8], [64])
 
 
+def test_a_page_that_a_former_leader_put_late_does_not_stay() -> None:
+    """By it a bucket that was emptied is full: its quota refuses every write, so that nothing changes the page."""
+
+    async def main() -> None:
+        store = LocalCoordinator(CoordinatorStore(), SystemClock())
+        full, empty = (BucketUse(BUCKET.hex(), "b", use) for use in (Use(1, 1, 0, 5), NO_USE))
+        former, leader = UsageBoard(store), UsageBoard(store)
+        await leader.publish({BUCKET: empty}, 20)
+        await former.publish({BUCKET: full}, 10)  # it was paused just after it had asked whether it leads
+        for as_of_ms in range(30, 60):
+            await leader.publish({BUCKET: empty}, as_of_ms)
+        usage = await read_usage(store)
+        assert usage is not None and usage.buckets == {BUCKET.hex(): empty}
+
+    run(main, 1)
+
+
 def test_the_survey_follows_a_cluster_and_knows_how_old_what_it_knows_is() -> None:
     async def main() -> None:
         async with MappedCluster(31) as sim:
