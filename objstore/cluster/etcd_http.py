@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, TypeVar
@@ -72,6 +73,7 @@ class EtcdHttp:
         self._session: aiohttp.ClientSession | None = None
         self._tls = access.tls()
         self._token = ""
+        self._token_doubted_at = -math.inf
         self._logins: dict[str, asyncio.Task[str]] = {}  # the last one at each member
         self._checked: set[str] = set()  # members whose version was looked at
 
@@ -147,8 +149,8 @@ class EtcdHttp:
                         raise (DeadlineExceeded if late else Unreachable)(text) from error
                 self.leave(endpoint)
             if not soon or loop.time() >= give_up_at:
-                if late:
-                    self._token = ""
+                if late and loop.time() >= self._token_doubted_at + LOGIN_S:  # more logins would keep a busy etcd late
+                    self._token, self._token_doubted_at = "", loop.time()
                 text = "; ".join(f"{endpoint}: {problem}" for endpoint, problem in problems.items())
                 raise (DeadlineExceeded if late else Unreachable)(f"no member of etcd can be asked: {text}")
             await asyncio.sleep(PAUSE_S)
