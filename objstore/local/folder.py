@@ -76,6 +76,7 @@ class State(msgspec.Struct):
     access_key: str = ""
     secret_key: str = ""
     members: list[MemberState] = []
+    folder: str = ""  # where it was written: in a copy of that folder it tells of the processes of another cluster
     format: int = 1
 
     @property
@@ -130,14 +131,17 @@ class Folder:
 
     def read_state(self) -> State | None:
         try:
-            return msgspec.json.decode(self._state.read_bytes(), type=State)
+            state = msgspec.json.decode(self._state.read_bytes(), type=State)
         except (FileNotFoundError, NotADirectoryError):
             return None
         except msgspec.MsgspecError:
             return None  # of another version, or torn by a power cut: it only describes processes that are gone
+        is_copy = os.path.isdir(state.folder) and not self.path.samefile(state.folder)
+        return None if is_copy else state
 
     def write_state(self, state: State) -> None:
         """Not synced: after a power cut there is nothing left that it could describe."""
+        state.folder = os.fsencode(self.path).decode(errors="replace")
         write_private(self._state, msgspec.json.format(msgspec.json.encode(state), indent=1), durable=False)
 
     def clear_state(self) -> None:

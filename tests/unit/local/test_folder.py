@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import stat
 import subprocess
 import sys
@@ -12,6 +13,7 @@ import pytest
 
 from objstore.local import folder as folders
 from objstore.local.folder import Folder, MemberState, Shape, State, is_alive, locate, process_ticks, remember
+from objstore.local.supervisor import end_leftovers
 from objstore.model.errors import ConfigError, Unavailable
 
 
@@ -105,3 +107,20 @@ def test_a_folder_that_cannot_be_used_is_an_error_that_says_what_to_do(tmp_path:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigError, match="give another --data"):
         make(tmp_path / "file")
+
+
+def test_a_copy_of_a_folder_does_not_take_the_processes_of_the_original_for_its_own(tmp_path: Path) -> None:
+    folder = make(tmp_path / "original")
+    folder.write_shape(Shape(8, "4+2", 8))
+    with subprocess.Popen([sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE) as child:
+        state = state_of(os.getpid(), process_ticks(os.getpid()))
+        state.members[0].pid, state.members[0].ticks = child.pid, process_ticks(child.pid)
+        folder.write_state(state)
+        copy = Folder(shutil.copytree(folder.path, tmp_path / "copy"))
+        assert end_leftovers(copy, patience_s=0) == [] and child.poll() is None  # as `up` does
+        with pytest.raises(Unavailable, match="not running"):
+            copy.running()  # as `down` does
+        (tmp_path / "link").symlink_to(folder.path)
+        assert Folder(tmp_path / "link").running().pid == os.getpid()
+        moved = Folder(folder.path.rename(tmp_path / "moved"))
+        assert end_leftovers(moved, patience_s=0) == ["n1"]
