@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import time
 from collections.abc import Callable
 
@@ -17,6 +18,7 @@ from objstore.local.folder import Folder, is_alive
 from objstore.model.errors import DeadlineExceeded, InvalidRequest, ObjstoreError
 
 _TICK_S = 0.02
+_OURS = re.compile(r"[0-9-]+\.(draft|request|part|reply)")
 
 
 class Command(msgspec.Struct, frozen=True):
@@ -61,7 +63,8 @@ def send(folder: Folder, command: Command, *, timeout_s: float) -> str:
 
 def answer_all(folder: Folder, act: Callable[[Command], str]) -> None:
     """Carry out what waits, oldest first. `act`: what is asked -> what was done."""
-    waiting = sorted(name for name in os.listdir(folder.commands) if name.endswith(".request"))  # often: no glob
+    names = os.listdir(folder.commands)  # often: no glob
+    waiting = sorted(name for name in names if name.endswith(".request") and _OURS.fullmatch(name))
     for request in map(folder.commands.joinpath, waiting):
         try:
             command = msgspec.json.decode(request.read_bytes(), type=Command)
@@ -78,6 +81,7 @@ def answer_all(folder: Folder, act: Callable[[Command], str]) -> None:
 
 
 def discard_all(folder: Folder) -> None:
-    """Forget what an earlier run left: nobody waits for it."""
+    """Forget what an earlier run left: nobody waits for it. Files of others may lie there too."""
     for path in folder.commands.iterdir():
-        path.unlink(missing_ok=True)
+        if _OURS.fullmatch(path.name):
+            path.unlink(missing_ok=True)

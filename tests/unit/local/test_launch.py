@@ -180,3 +180,14 @@ def test_an_answer_that_cannot_be_written_does_not_end_the_supervisor(tmp_path: 
 
     commands.answer_all(folder, act)
     assert done == ["kill n1"]
+
+
+def test_what_others_keep_in_a_folder_of_that_name_is_no_command_of_an_earlier_run(tmp_path: Path) -> None:
+    theirs = [tmp_path / "commands" / name for name in ("deploy.py", "letter.draft")]  # objstore up --data .
+    theirs[0].parent.mkdir()
+    for path in theirs:
+        path.write_text("the work of a day")
+    commands.discard_all(made(tmp_path))
+    assert all(path.exists() for path in theirs)
+    (tmp_path / "commands" / "more").mkdir()
+    commands.discard_all(made(tmp_path))
