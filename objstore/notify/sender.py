@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -22,6 +23,7 @@ TIMEOUT_S = 10.0  # for a target to answer
 AT_ONCE = 32  # connections to one target
 PAUSE_S, PAUSE_MAX_S = 1.0, 300.0
 UNKNOWN = "no target of this name is configured in this process"
+_QUERY = re.compile(r"\?\S+")  # of a URL that an error names: it may be a secret
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +112,7 @@ class Sender:
         except TimeoutError:
             return f"it did not answer in {self._timeout.total:g} s"
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            return str(error) or type(error).__name__
+            return _QUERY.sub("", str(error)) or type(error).__name__
 
     def _note(self, target: str, health: Health, reason: str, probe: bool) -> None:
         self.counts[target]["failed" if reason else "delivered"] += 1

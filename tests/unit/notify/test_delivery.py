@@ -404,3 +404,24 @@ def test_an_event_that_the_target_refuses_does_not_hold_up_other_keys(monkeypatc
         assert len(store.hook.records) == 5 and await store.events("poison")
 
     play(script)
+
+
+def test_why_a_target_fails_is_said_without_the_query_of_its_url() -> None:
+    """It goes to logs, to the status, and to whoever puts a notification configuration."""
+
+    async def no_http(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"{}")
+        writer.write(b"SSH-2.0\r\n\r\n")
+        writer.close()
+
+    async def main() -> str:
+        async with await asyncio.start_server(no_http, "127.0.0.1", 0) as server:
+            url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/events?token=hunter2"
+            sender = Sender({"hook": Target(url)}, "us-east-1", Clock())
+            try:
+                return await sender.attempt("hook", b"{}", "id")
+            finally:
+                await sender.close()
+
+    reason = asyncio.run(main())
+    assert reason and "hunter2" not in reason
