@@ -43,7 +43,7 @@ class Sweeper:
 
     async def sweep(self, may_act: Callable[[], bool]) -> None:
         """One round."""
-        due = await self._look()
+        due = (await self._look())[:PER_ROUND]
 
         async def one(key: bytes) -> None:
             if not may_act() or not any(self._is_due(key, one) for one in self._pending.get(key, ())):
@@ -53,8 +53,20 @@ class Sweeper:
             except ObjstoreError as error:
                 log.info("events of register %s wait: %s", key.hex(), error)
 
-        await in_parallel(WIDTH, due[:PER_ROUND], one)
+        probes = self._probes(due)
+        await in_parallel(WIDTH, probes, one)
+        await in_parallel(WIDTH, [key for key in due if key not in probes], one)
         await self._look()
+
+    def _probes(self, due: list[bytes]) -> list[bytes]:
+        """Of each target that fails, the register whose turn it is to try it. They go ahead: side by side with others
+        it would be whichever is read fastest, and that may be the same one every time."""
+        first: dict[str, bytes] = {}
+        for key in due:
+            for one in self._pending.get(key, ()):
+                if self._sender.may_try(one.target) and self._sender.health[one.target].failures:
+                    first.setdefault(one.target, key)
+        return list(dict.fromkeys(first.values()))
 
     def _failed(self, key: bytes) -> None:
         self._failed_at[key] = self._sender.monotonic()

@@ -425,3 +425,38 @@ def test_why_a_target_fails_is_said_without_the_query_of_its_url() -> None:
 
     reason = asyncio.run(main())
     assert reason and "hunter2" not in reason
+
+
+def test_an_event_that_is_refused_holds_up_no_key_whose_register_takes_longer_to_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    answer = Webhook.answer
+
+    async def picky(self: Webhook, request: web.BaseRequest) -> web.StreamResponse:
+        self.status = 400 if b"poison" in await request.read() else 200
+        return await answer(self, request)
+
+    monkeypatch.setattr(Webhook, "answer", picky)
+
+    async def script(store: Store) -> None:
+        await store.begin(courier=False)
+        await store.put("poison")
+        pending = await store.pending("poison")
+        sweeper = Sweeper(store.engine.registers, store.sender, pending, grace_s=0)
+        await sweeper.sweep(lambda: True)
+        await store.put("good")
+        pending.update(await store.pending("good"))
+        read = store.engine.registers.read
+
+        async def farther(key: RegisterKey, **options: Any) -> Any:
+            if key.name == b"good":
+                await asyncio.sleep(0.002)
+            return await read(key, **options)
+
+        monkeypatch.setattr(store.engine.registers, "read", farther)
+        for _ in range(10):
+            store.clock.ahead_s += 3600
+            await sweeper.sweep(lambda: True)
+        assert [record["s3"]["object"]["key"] for record in store.hook.records] == ["good"]
+
+    play(script)
