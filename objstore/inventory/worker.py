@@ -115,10 +115,11 @@ class InventoryWorker:
             count = await self._write_files(info, rule, files, may_act)
             raw = manifest(rule, info.name, at_ms, files)
             await self._put(rule.destination, key, raw, "application/json")
-            await self._put(rule.destination, checksum_key(key), md5(raw).encode(), "text/plain")
         except ObjstoreError:
             await self._take_away(rule.destination, files)
             raise
+        # From here on the files stay: a write that fails may have been made.
+        await self._put(rule.destination, checksum_key(key), md5(raw).encode(), "text/plain")
         log.info("inventory %s of bucket %s: %d lines in %d files", rule.id, info.name, count, len(files))
         return Written(at_ms, at_ms, count, len(files), key)
 

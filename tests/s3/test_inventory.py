@@ -264,3 +264,20 @@ def test_who_does_not_lead_writes_nothing_and_what_is_not_wanted_is_forgotten(st
     assert stand.step() is not None and stand.keys() == before
     stand.s3.delete_bucket_inventory_configuration(Bucket="source", Id="daily")
     assert stand.step() is None
+
+
+def test_who_finds_the_checksum_finds_all_of_the_report_even_if_its_answer_got_lost(stand: Stand) -> None:
+    put(stand)
+    whole = stand.engine.put_object
+
+    async def unanswered(bucket: str, key: str, *rest: Any, **more: Any) -> Any:
+        made = await whole(bucket, key, *rest, **more)
+        if key.endswith("manifest.checksum"):
+            raise QuorumLost("too few nodes")
+        return made
+
+    stand.engine.put_object = unanswered
+    stand.step()
+    keys = stand.keys()
+    (checksum,) = [key for key in keys if key.endswith("manifest.checksum")]
+    assert len(stand.report(checksum.replace(".checksum", ".json"))[1]) == len(KEYS)
