@@ -126,7 +126,8 @@ def _site(arguments: argparse.Namespace, config: Config, path: Path | None) -> S
 def _files_beside(path: Path) -> dict[str, str]:
     """Files that the configuration names and that lie in its folder: whoever moves it must move them too."""
     tables = tomllib.loads(path.read_text("utf-8"))
-    sections = [*tables.values(), *tables.get("gateway", {}).get("keys", []), *tables.get("notify", {}).values()]
+    targets = tables.pop("notify", {})  # its keys are names
+    sections = [*tables.values(), *tables.get("gateway", {}).get("keys", []), *targets.values()]
     named = {str(value) for section in sections for key, value in section.items() if _names_file(key)}
     folder = path.absolute().parent
     for name in sorted(named):

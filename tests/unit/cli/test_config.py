@@ -138,3 +138,10 @@ def test_the_secret_of_a_webhook_is_handed_over_too(tmp_path: Path, capsys: pyte
     secret.chmod(0o600)
     assert main(["config", "print", "systemd", "--role", "node", "--config", str(file)]) == 0
     assert f"LoadCredential=hook.secret:{secret}\n" in capsys.readouterr().out
+
+
+def test_a_target_whose_name_sounds_like_a_file_is_not_printed(config: Shown, file: str) -> None:
+    with Path(file).open("a") as text:
+        text.write('[notify.new_file]\nurl = "https://h.example/e"\nsecret = "not to be printed"\n')
+    code, out, err = config("print", "systemd", "--config", file)
+    assert code == 0 and "not to be printed" not in out + err
