@@ -41,6 +41,7 @@ class Given(NamedTuple):
     value: object
     origin: str
     folder: Path | None = None
+    hidden: bool = False  # as a secret is
 
 
 def load(path: Path | None, env: Mapping[str, str], flags: Mapping[str, tuple[str, str]] | None = None) -> Config:
@@ -199,7 +200,7 @@ class _Load:
         for name, kind in kinds_of(AccessKey).items():
             key = f"{place}.{name}"
             if from_env is not None:
-                given: Given | None = Given(table[name], from_env.origin)
+                given: Given | None = Given(table[name], from_env.origin, hidden=True)  # either half may be the secret
             elif kind.secret:
                 given = self._secret(key, table, env=False)
             else:
@@ -213,7 +214,7 @@ class _Load:
         try:
             value = kind.parse(given.value)
         except ValueError:
-            shown = "(a secret)" if kind.secret else repr(given.value)
+            shown = "(a secret)" if kind.secret or given.hidden else repr(given.value)
             raise ConfigError(f"{given.origin}: {key} = {shown} is not allowed: write {kind.allowed}") from None
         self._origins[key] = given.origin
         if kind in (FILE, FOLDER):

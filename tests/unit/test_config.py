@@ -399,3 +399,8 @@ def test_targets_of_notifications_come_from_tables_and_the_environment(tmp_path:
 )
 def test_a_target_that_cannot_be_is_refused(tmp_path: Path, text: str, env: dict[str, str], words: str) -> None:
     assert words in refused(tmp_path, text, **env)
+
+
+@pytest.mark.parametrize("keys", ["ADMIN=hunter2hunter2", "hunter2/hunter2:ADMIN"])
+def test_a_pair_of_keys_that_is_written_wrongly_is_not_shown(tmp_path: Path, keys: str) -> None:
+    assert "hunter2" not in refused(tmp_path, "", OBJSTORE_GATEWAY__KEYS=keys)
