@@ -21,7 +21,7 @@ _UNITS = {
     **{f"{prefix}ib": 1024**power for power, prefix in enumerate("kmgtp", 1)},
     **{f"{prefix}b": 1000**power for power, prefix in enumerate("kmgtp", 1)},
 }
-_SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([a-z]*)", re.IGNORECASE)
+_SIZE = re.compile(r"(\d{1,30}(?:\.\d+)?)\s*([a-z]*)", re.IGNORECASE)
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _CLUSTER_ID = re.compile(r"[0-9a-f]{32}")
 _DOMAIN = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?(\.[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*")
@@ -115,9 +115,12 @@ def _secret(length_min: int) -> Kind:
 
 def _folder(value: object) -> Path:
     text = _text(value)
-    if not text.strip():
+    if not text.strip() or "\0" in text:
         raise ValueError
-    return Path(text).expanduser()
+    try:
+        return Path(text).expanduser()
+    except RuntimeError as error:  # there is no such user
+        raise ValueError from error
 
 
 def _networks(value: object) -> tuple[str, ...]:

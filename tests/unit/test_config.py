@@ -404,3 +404,16 @@ def test_a_target_that_cannot_be_is_refused(tmp_path: Path, text: str, env: dict
 @pytest.mark.parametrize("keys", ["ADMIN=hunter2hunter2", "hunter2/hunter2:ADMIN"])
 def test_a_pair_of_keys_that_is_written_wrongly_is_not_shown(tmp_path: Path, keys: str) -> None:
     assert "hunter2" not in refused(tmp_path, "", OBJSTORE_GATEWAY__KEYS=keys)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '[node]\ndata = "~nobody-of-this-name/data"\n',
+        '[cluster]\nsecret_file = "a\\u0000b"\n',
+        f'[node]\nreserve = "{"9" * 400}.5"\n',
+    ],
+    ids=["home", "nul", "size"],
+)
+def test_paths_and_sizes_that_cannot_be_are_refused_like_any_wrong_value(tmp_path: Path, text: str) -> None:
+    assert "is not allowed" in refused(tmp_path, text)
