@@ -24,7 +24,9 @@ async def walk(
     start = max(lead, start_after.encode() + b"\x00") if start_after else lead
     scan = registers.scan(bucket, Space.OBJECT, start=start, end=after_prefix(lead))
     while (pair := await scan.next()) is not None:
-        yield pair[0], decode(pair[1], ListEntry)
+        entry = decode(pair[1], ListEntry)
+        if entry.versions:  # else it is the mark of a migration: `KeyState.gone`
+            yield pair[0], entry
 
 
 async def inventory(

@@ -9,12 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from objstore.engine.keystate import beside, buried
 from objstore.inventory import changes
 from objstore.inventory.changes import Change, CursorHead, Known, compare, known, line, read_head, read_line
 from objstore.inventory.reading import walk
 from objstore.model.errors import InvalidRequest
 from objstore.model.ids import BucketId
-from objstore.model.records import ListEntry
+from objstore.model.records import KeyState, ListEntry, RegisterKey, Space
 from objstore.ports import Buffer
 from tests.s3.memory_engine import MemoryEngine
 
@@ -142,3 +143,14 @@ def test_what_happens_in_a_bucket_is_told() -> None:
         assert await look() == []
 
     asyncio.run(main())
+
+
+def test_the_mark_of_a_key_that_was_deleted_during_a_migration_is_no_delete_marker() -> None:
+    async def main() -> list[bytes]:
+        engine = MemoryEngine()
+        bucket = (await engine.create_bucket("b")).id
+        mark = beside(buried(KeyState(), b"a migration"))
+        await engine.registers.change(RegisterKey(bucket, Space.OBJECT, b"deleted"), lambda _: mark)
+        return [key async for key, _ in walk(engine.registers, bucket)]
+
+    assert asyncio.run(main()) == []
