@@ -178,14 +178,24 @@ def _print_systemd(site: Site, arguments: argparse.Namespace) -> str:
     return "\n".join(systemd.render(site, role) for role in roles if arguments.role in (None, role))
 
 
+def _for_containers(site: Site) -> Site:
+    for target in site.config.notify:
+        if "-" in target.name:
+            raise ConfigError(
+                f"containers get [notify.{target.name}] by variables, whose names cannot have a `-`: "
+                f"call it {target.name.replace('-', '_')}"
+            )
+    return site
+
+
 _PRINTERS: dict[str, Callable[[Site, argparse.Namespace], str]] = {
     "haproxy": lambda site, arguments: haproxy.render(
         _with_addresses(site, arguments), arguments.bind, body_max=arguments.repeat
     ),
     "systemd": _print_systemd,
-    "compose": lambda site, _: compose.render(site),
+    "compose": lambda site, _: compose.render(_for_containers(site)),
     "image": lambda site, _: containers.DOCKERFILE,
-    "kubernetes": lambda site, _: kubernetes.render(site),
+    "kubernetes": lambda site, _: kubernetes.render(_for_containers(site)),
     "prometheus": lambda site, arguments: prometheus.scrape(_with_addresses(site, arguments)),
     "alerts": lambda site, _: prometheus.alerts(site),
     "grafana": lambda site, _: grafana.render(site),

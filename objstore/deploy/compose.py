@@ -30,7 +30,8 @@ _FILE_NOTE = f"The files below `secrets` keep owner and mode: user {containers.U
 
 def render(site: Site) -> str:
     notes = tuple(note.format(image=site.image) for note in _NOTES)
-    notes += tuple(f"  {name}=... ({how})" for name, how in containers.secrets(site, "node").items() if name != SECRET)
+    secrets = containers.secrets(site, "gateway")
+    notes += tuple(f"  {name}=... ({how})" for name, how in secrets.items() if name not in (SECRET, KEYS))
     notes += (_FILE_NOTE,) if containers.files(site) else ()
     return header(site, "Compose file", notes) + yaml.dump(_file(site))
 

@@ -52,6 +52,19 @@ def secrets(site: Site, role: str) -> dict[str, str]:
         found[PASSWORD] = f"of user {site.config.coordinator.user} in etcd"
     if site.config.metrics.token:
         found[TOKEN] = "openssl rand -hex 20"
+    if role == "gateway" and site.config.encryption.keys is not None:
+        found[env_name("encryption.keys")] = "objstore encryption key"
+    if role in ("gateway", "repairer"):
+        found |= _targets(site)
+    return found
+
+
+def _targets(site: Site) -> dict[str, str]:
+    """Of notifications. A URL may hold a secret, too."""
+    found = {}
+    for target in site.config.notify:
+        for key in ("url", "secret") if target.secret else ("url",):
+            found[env_name(f"notify.{target.name}.{key}")] = f"the {key} of target {target.name}"
     return found
 
 

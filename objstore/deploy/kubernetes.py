@@ -15,7 +15,7 @@ from objstore.deploy.site import READY_PATH, READY_TIMEOUT_S, Site, header, port
 ZONE_LABEL = "topology.kubernetes.io/zone"
 HOST_LABEL = "kubernetes.io/hostname"
 SECRET = "objstore"
-SECRET_KEYS = {  # of the Secret, by the variable that they become
+SECRET_KEYS = {  # of the Secret, by the variable that they become; others are called as that is
     containers.SECRET: "cluster",
     containers.KEYS: "keys",
     containers.PASSWORD: "password",
@@ -39,7 +39,9 @@ def render(site: Site) -> str:
     literals = {name: f"'({how})'" for name, how in containers.secrets(site, "gateway").items()}
     literals |= {containers.SECRET: "$(openssl rand -hex 32)", containers.KEYS: "NAME:$(openssl rand -hex 20)"}
     words = {
-        "literals": " ".join(f"--from-literal={SECRET_KEYS[name]}={value}" for name, value in literals.items()),
+        "literals": " ".join(
+            f"--from-literal={SECRET_KEYS.get(name, name)}={value}" for name, value in literals.items()
+        ),
         "files": f"  kubectl create secret generic {FILES_SECRET} "
         + " ".join(f"--from-file={name}={path}" for name, path in containers.files(site).items()),
     }
@@ -217,7 +219,7 @@ def _environment(site: Site, role: str, selector: dict[str, str]) -> list[dict[s
             "valueFrom": {"fieldRef": {"fieldPath": f"metadata.labels['{ZONE_LABEL}']"}},
         })  # fmt: skip
     found += [
-        {"name": name, "valueFrom": {"secretKeyRef": {"name": SECRET, "key": SECRET_KEYS[name]}}}
+        {"name": name, "valueFrom": {"secretKeyRef": {"name": SECRET, "key": SECRET_KEYS.get(name, name)}}}
         for name in containers.secrets(site, role)
     ]
     return found + [{"name": name, "value": value} for name, value in sorted(plain.items())]

@@ -145,3 +145,11 @@ def test_a_target_whose_name_sounds_like_a_file_is_not_printed(config: Shown, fi
         text.write('[notify.new_file]\nurl = "https://h.example/e"\nsecret = "not to be printed"\n')
     code, out, err = config("print", "systemd", "--config", file)
     assert code == 0 and "not to be printed" not in out + err
+
+
+def test_a_target_that_no_variable_can_name_is_not_given_to_containers(config: Shown, file: str) -> None:
+    with Path(file).open("a") as text:
+        text.write('[notify.on-orders]\nurl = "https://h.example/e"\n')
+    for target in ("compose", "kubernetes"):
+        code, _, err = config("print", target, "--config", file)
+        assert code == 2 and "on_orders" in err

@@ -410,3 +410,13 @@ def test_the_dashboard_has_every_panel_in_a_place_of_its_own(site: Site) -> None
             assert names_in(target["expr"]) and names_in(target["expr"]) <= set(metrics.CATALOGUE)
     assert board["schemaVersion"] == grafana.SCHEMA
     assert board["templating"]["list"][0]["type"] == "datasource"
+
+
+def test_containers_get_the_targets_of_notifications_and_the_keys_to_encrypt_with() -> None:
+    url, secret, keys = "OBJSTORE_NOTIFY__ORDERS__URL", "OBJSTORE_NOTIFY__ORDERS__SECRET", "OBJSTORE_ENCRYPTION__KEYS"
+    given = {url: "https://h.example/e?token=hunter2", secret: SECRET, keys: f"first:{'A' * 43}="}
+    site = Site(load(None, given))
+    for text in (compose.render(site), kubernetes.render(site)):
+        assert all(name in text and value not in text for name, value in given.items())
+    for role, wanted in (("gateway", {url, secret, keys}), ("repairer", {url, secret}), ("node", set())):
+        assert containers.secrets(site, role).keys() & given.keys() == wanted
