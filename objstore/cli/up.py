@@ -24,7 +24,7 @@ from objstore.cli.progress import StartProgress
 from objstore.cluster.port import KNOWN
 from objstore.config.kinds import parse_size
 from objstore.local import commands, members
-from objstore.local.folder import Folder, MemberState, State, remember
+from objstore.local.folder import Folder, MemberState, State, remember, write_private
 from objstore.local.launch import Cluster, Options, launch, settle_shape
 from objstore.model.cluster import ErasureCode
 from objstore.model.errors import Conflict, InvalidRequest, ObjstoreError
@@ -185,6 +185,7 @@ def _detach(folder: Folder) -> int:
         raise Conflict(f"a cluster already runs on {folder.path}; end it with: objstore down --data {folder.path}")
     os.close(lock)
     log = folder.log_of("up")
+    write_private(log, b"", durable=False)  # the keys will be in it
     heard, told = os.pipe()
     with log.open("wb") as output:
         child = subprocess.Popen(

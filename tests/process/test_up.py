@@ -231,3 +231,11 @@ def test_ctrl_c_ends_a_cluster_in_the_foreground_without_a_traceback(tmp_path: P
         assert up.wait(30) == 0
     assert "Traceback" not in errors and "stopped; the data stay" in errors
     assert not any(is_alive(member.pid, member.ticks) for member in state.members)
+
+
+def test_the_log_that_tells_the_keys_is_for_its_owner_only(objstore: Objstore, tmp_path: Path) -> None:
+    log = Folder(tmp_path / "data").log_of("up")
+    log.parent.mkdir(parents=True)  # as with --data . in a project that has logs of its own
+    assert objstore(*UP_FEW).returncode == 0
+    assert state_of(tmp_path).secret_key in log.read_text()
+    assert log.stat().st_mode & 0o077 == 0
