@@ -351,7 +351,7 @@ TABLE: tuple[Row, ...] = (
         "PUT /bucket/key?partNumber&uploadId",
         _YES,
         header="x-amz-copy-source",
-        headers=f"{encryption.READ_HEADERS} {_OF_SOURCE}",
+        headers=f"{encryption.READ_HEADERS} {_OF_SOURCE} x-amz-copy-source-range",
     ),
     _row(
         _O.LIST_PARTS,

@@ -33,7 +33,6 @@ ACCEPTED_HEADERS = frozenset(
         "x-amz-copy-source-if-modified-since",
         "x-amz-copy-source-if-none-match",
         "x-amz-copy-source-if-unmodified-since",
-        "x-amz-copy-source-range",
         "x-amz-date",
         "x-amz-decoded-content-length",
         owners.EXPECTED,

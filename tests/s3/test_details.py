@@ -31,3 +31,10 @@ def test_a_304_says_how_long_the_object_may_be_cached(wire: Wire, bucket: str) -
     answer = wire.request("GET", f"/{bucket}/k", if_none_match=etag)
     assert answer.status == 304
     assert {name: answer.headers.get(name) for name in kept} == kept
+
+
+def test_a_copy_of_a_range_that_is_no_part_is_refused(wire: Wire, bucket: str) -> None:
+    """It made a copy of the whole, and called that a success."""
+    wire.request("PUT", f"/{bucket}/k", b"0123456789")
+    answer = wire.request("PUT", f"/{bucket}/c", x_amz_copy_source=f"{bucket}/k", x_amz_copy_source_range="bytes=0-1")
+    assert (answer.status, wire.request("HEAD", f"/{bucket}/c").status) == (501, 404)
