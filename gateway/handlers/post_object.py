@@ -31,7 +31,7 @@ from gateway.s3.metadata import stored_headers
 from gateway.s3.operations import Operation
 from gateway.s3.owners import check_expected_owner
 from gateway.s3.payload import Payload
-from gateway.s3.post_form import FormReader, boundary_of
+from gateway.s3.post_form import FIELDS_BYTES_MAX, FormReader, boundary_of
 from gateway.s3.reads import version_headers
 from gateway.s3.router import route
 from gateway.s3.sigv4 import Auth, SigningKeys, anonymous
@@ -42,6 +42,7 @@ from objstore.model.limits import KEY_BYTES_MAX, MIB
 from objstore.ports import Buffer
 
 HELD_BYTES_MAX = 1 * MIB  # of a file whose length is not known before it has ended
+_FILENAME = "${filename}"
 _OF_URLS = ":/?#[]@!$&'()*+,;=%"
 
 
@@ -51,7 +52,7 @@ async def post_object(call: Call) -> web.StreamResponse:
     form = _Form(call)
     await form.read_fields()
     fields = form.reader.fields
-    fields["key"] = _key(fields, form.reader.filename)
+    _fill_in(fields, form.reader.filename)
     claim = post_policy.read_claim(fields)
     policy = None
     auth, caller = anonymous({}), NOBODY
@@ -74,12 +75,15 @@ async def post_object(call: Call) -> web.StreamResponse:
     return await _store(msgspec.structs.replace(put, access=access), form)
 
 
-def _key(fields: dict[str, str], filename: str) -> str:
+def _fill_in(fields: dict[str, str], filename: str) -> None:
+    """The name of the file, in whichever field asks for it. S3Error."""
     if not (key := fields.get("key")):
         raise post_policy.missing("key")
-    if key.count("${filename}") * len(filename) > KEY_BYTES_MAX:  # else 20 KB could become 35 MB
+    if key.count(_FILENAME) * len(filename) > KEY_BYTES_MAX:  # else 20 KB could become 35 MB
         raise S3Error("KeyTooLongError", extra={"MaxSizeAllowed": str(KEY_BYTES_MAX)})
-    return key.replace("${filename}", filename)
+    if sum(value.count(_FILENAME) for value in fields.values()) * len(filename) > FIELDS_BYTES_MAX:
+        raise S3Error("MaxPostPreDataLengthExceededError")
+    fields.update({name: value.replace(_FILENAME, filename) for name, value in fields.items()})
 
 
 def _as_put(call: Call, form: _Form, auth: Auth) -> Call:

@@ -319,3 +319,13 @@ def test_the_name_of_a_file_without_its_folders(world: World) -> None:
     for filename in (r"C:\pictures\cat.jpg", "/home/me/cat.jpg", "cat.jpg"):
         assert world.post(signed(USUAL, {"key": "by/${filename}"}), filename=filename).status == 204
     assert [one["Key"] for one in world.s3.list_objects_v2(Bucket="photos")["Contents"]] == ["by/cat.jpg"]
+
+
+def test_the_name_of_the_file_may_stand_in_any_field(world: World) -> None:
+    fields = {"key": "k", "x-amz-meta-name": "${filename}", "content-disposition": 'inline; filename="${filename}"'}
+    conditions = [*USUAL, {"x-amz-meta-name": "cat.jpg"}, ["starts-with", "$content-disposition", "inline"]]
+    assert world.post(signed(conditions, fields)).status == 204
+    head = world.s3.head_object(Bucket="photos", Key="k")
+    assert (head["Metadata"], head["ContentDisposition"]) == ({"name": "cat.jpg"}, 'inline; filename="cat.jpg"')
+    found = world.post({"key": "k", "x-amz-meta-name": "${filename}" * 900}, filename="n" * 9000)
+    assert found.code == "MaxPostPreDataLengthExceededError"
