@@ -190,10 +190,12 @@ def _unhidden(rows: Rows) -> Rows:
 def _marker(versions: list[VersionEntry], last: VersionEntry) -> str:
     """Of a page that ends with this version of a key: its id. Clients delete what they are shown, so that of the
     following one is added where the first alone would then lead elsewhere: versions stand in the order of their
-    commits, not always in that of their times, and "null" has no time."""
+    commits, not always in that of their times, and "null" has no time. That one also comes first once
+    it is written anew."""
     place = versions.index(last)
     rest = versions[place + 1 :]
-    if _older(versions[:place] + rest, last.version_id) == rest:
+    may_move = last.version_id == NULL and place > 0
+    if not may_move and _older(versions[:place] + rest, last.version_id) == rest:
         return last.version_id
     return f"{last.version_id}.{rest[0].version_id if rest else _END}"
 
@@ -203,12 +205,14 @@ def _older(versions: list[VersionEntry], marker: str) -> list[VersionEntry]:
     that is not younger, for ids begin with their time."""
     last, _, following = marker.partition(".")
     ids = [version.version_id for version in versions]
-    if last in ids:
+    if following == _END:
+        return []
+    if last in ids and not (last == NULL and following in ids):
         return versions[ids.index(last) + 1 :]
     if following in ids:
         return versions[ids.index(following) :]
     bound = following if following and following != NULL else last
-    if following == _END or bound == NULL:
+    if bound == NULL:
         return []
     return list(dropwhile(lambda version: _rank(version) > bound, versions))
 

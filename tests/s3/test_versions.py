@@ -321,3 +321,18 @@ def test_who_keeps_the_newest_versions_and_deletes_the_rest_page_by_page_keeps_t
                 s3.delete_object(Bucket=bucket, Key="k", VersionId=entry["VersionId"])
     left = s3.list_object_versions(Bucket=bucket, Prefix="k").get("Versions", [])
     assert [entry["VersionId"] for entry in left] == made[::-1]
+
+
+@pytest.mark.parametrize("older", [0, 1])
+def test_a_null_version_that_is_replaced_between_two_pages_repeats_no_others(s3: Any, bucket: str, older: int) -> None:
+    """The new one has the id of the marker, and stands before all others."""
+    enable(s3, bucket)
+    rest = [put(s3, bucket, "k", b"older") for _ in range(older)] + [put(s3, bucket, "z", b"next")]
+    for status, body in (("Suspended", b"null"), ("Enabled", b"newer")):
+        enable(s3, bucket, status)
+        put(s3, bucket, "k", body)
+    enable(s3, bucket, "Suspended")
+    page = s3.list_object_versions(Bucket=bucket, MaxKeys=2)
+    assert page["Versions"][-1]["VersionId"] == put(s3, bucket, "k", b"anew") == "null"
+    page = s3.list_object_versions(Bucket=bucket, KeyMarker="k", VersionIdMarker=page["NextVersionIdMarker"])
+    assert [one["VersionId"] for one in page["Versions"]] == rest
