@@ -93,7 +93,7 @@ class Uploads:
     async def _page(
         self, lead: bytes, cut: bytes, after_key: str, after_upload: str, limit: int, bucket: BucketId
     ) -> UploadPage:
-        start = lead
+        start, passed = lead, b""
         if after_key:
             name = after_key.encode()
             if after_upload:
@@ -101,14 +101,16 @@ class Uploads:
             elif cut and name.startswith(lead) and name[len(lead) :].endswith(cut):
                 start = after_prefix(name)
             else:
-                start = max(lead, name + b"\x01")
+                start, passed = max(lead, name), name
         scan = self._registers.scan(bucket, Space.UPLOAD, start=start, end=after_prefix(lead), expect=limit + 1)
         page = UploadPage([], [], False, "", "")
         last = ("", "")
         while (pair := await scan.next()) is not None:
+            raw_key, upload = split_upload_name(pair[0])
+            if raw_key <= passed or not raw_key.startswith(lead):  # bounds cannot tell the NUL of a key from ours
+                continue
             if len(page.uploads) + len(page.prefixes) >= limit:
                 return UploadPage(page.uploads, page.prefixes, limit > 0, *last)
-            raw_key, upload = split_upload_name(pair[0])
             at = raw_key.find(cut, len(lead)) if cut else -1
             if at >= 0:
                 common = raw_key[: at + len(cut)]

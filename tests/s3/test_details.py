@@ -38,3 +38,12 @@ def test_a_copy_of_a_range_that_is_no_part_is_refused(wire: Wire, bucket: str) -
     wire.request("PUT", f"/{bucket}/k", b"0123456789")
     answer = wire.request("PUT", f"/{bucket}/c", x_amz_copy_source=f"{bucket}/k", x_amz_copy_source_range="bytes=0-1")
     assert (answer.status, wire.request("HEAD", f"/{bucket}/c").status) == (501, 404)
+
+
+def test_uploads_of_keys_with_nul_obey_prefix_and_marker(s3: Any, wire: Wire, bucket: str) -> None:
+    """A NUL also stands between key and id in the name of an upload."""
+    made = {key: s3.create_multipart_upload(Bucket=bucket, Key=key)["UploadId"] for key in ("a", "a\0b")}
+    answers = [wire.request("GET", f"/{bucket}?uploads&{asked}").body for asked in ("prefix=a%00", "key-marker=a")]
+    for key, upload in made.items():
+        s3.abort_multipart_upload(Bucket=bucket, Key=key, UploadId=upload)
+    assert [[key for key in made if made[key].encode() in body] for body in answers] == [["a\0b"], ["a\0b"]]
