@@ -82,7 +82,7 @@ def _named(found: BucketInventory, id: str) -> InventoryRule:
 
 async def _check_destination(call: Call, rule: InventoryRule) -> None:
     """S3Error AccessDenied, InvalidS3DestinationBucket, NotImplemented."""
-    key = f"{rule.destination_prefix}/{call.bucket}/{rule.id}/manifest.json".lstrip("/")
+    key = f"{rule.folder(call.bucket)}/manifest.json"
     try:
         await call.access.check(of_object("PutObject", rule.destination, key))
         bucket = await call.engine.get_bucket(rule.destination)

@@ -70,15 +70,9 @@ def _cell(row: Row, name: str) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def folder(rule: InventoryRule, bucket: str) -> str:
-    """Where all reports of a configuration are."""
-    lead = f"{rule.destination_prefix}/" if rule.destination_prefix else ""
-    return f"{lead}{bucket}/{rule.id}"
-
-
 def manifest_key(rule: InventoryRule, bucket: str, at_ms: int) -> str:
     at = datetime.fromtimestamp(at_ms / 1000, UTC)
-    return f"{folder(rule, bucket)}/{at:%Y-%m-%dT%H-%MZ}/manifest.json"
+    return f"{rule.folder(bucket)}/{at:%Y-%m-%dT%H-%MZ}/manifest.json"
 
 
 def checksum_key(manifest: str) -> str:

@@ -20,7 +20,7 @@ from objstore.cluster.port import INVENTORY, Coordinator
 from objstore.engine.engine import Operations
 from objstore.engine.types import BucketInfo
 from objstore.inventory.reading import inventory
-from objstore.inventory.report import ReportFile, checksum_key, folder, lines, manifest, manifest_key, md5, schema
+from objstore.inventory.report import ReportFile, checksum_key, lines, manifest, manifest_key, md5, schema
 from objstore.inventory.rows import Row
 from objstore.model import bucketconfig
 from objstore.model.encryption import BucketEncryption
@@ -142,7 +142,7 @@ class InventoryWorker:
         return count
 
     async def _put_file(self, info: BucketInfo, rule: InventoryRule, data: bytes, files: list[ReportFile]) -> None:
-        key = f"{folder(rule, info.name)}/data/{self._random.bytes(16).hex()}.csv.gz"
+        key = f"{rule.folder(info.name)}/data/{self._random.bytes(16).hex()}.csv.gz"
         await self._put(rule.destination, key, data, "application/gzip")
         files.append(ReportFile(key, len(data), md5(data)))
 

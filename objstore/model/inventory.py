@@ -25,6 +25,11 @@ class InventoryRule(msgspec.Struct, frozen=True, array_like=True):
     def period_ms(self, day_ms: int = DAY_MS) -> int:
         return PERIODS_DAYS[self.frequency] * day_ms
 
+    def folder(self, bucket: str) -> str:
+        """Where in the destination all reports of that bucket are."""
+        lead = f"{self.destination_prefix}/" if self.destination_prefix else ""
+        return f"{lead}{bucket}/{self.id}"
+
 
 class BucketInventory(msgspec.Struct, frozen=True, array_like=True):
     rules: tuple[InventoryRule, ...] = ()

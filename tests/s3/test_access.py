@@ -376,7 +376,8 @@ def test_reports_are_wanted_only_where_one_may_write(world: World) -> None:
         }
         return {"Bucket": "mine", "Id": "i", "InventoryConfiguration": about}
 
-    assert error_code(user.put_bucket_inventory_configuration, **wanted("others")) == "AccessDenied"
+    for prefix in ("others", "/hers"):
+        assert error_code(user.put_bucket_inventory_configuration, **wanted(prefix)) == "AccessDenied"
     user.put_bucket_inventory_configuration(**wanted("hers"))
 
 
