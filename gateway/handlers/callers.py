@@ -183,7 +183,7 @@ def _acting(
         if limits and behind.is_root:
             caller = replace(caller, policies=_ALL_OF_ROOT)
         return caller
-    if role is None or role.id != session.role_id or behind.principal.user not in role.trusted:
+    if role is None or role.id != session.role_id or role.trust_in(behind.principal.user) != session.trust_id:
         raise S3Error("InvalidToken", "The role of the session was deleted, or no longer trusts who assumed it.")
     principal = Principal(role=session.role, role_id=session.role_id, session=session.name)
     return replace(caller, principal=principal, policies=_read(role.policies))

@@ -118,7 +118,8 @@ async def _assume_role(asked: _Asked, wanted: sts.AssumeRole) -> tuple[Session, 
         raise denied  # the same for a role that is not there: nobody shall find out which there are
     if not _is_let(asked, "sts:AssumeRole", wanted.arn):
         raise denied
-    return _begin(asked, wanted.seconds, role=wanted.role, role_id=role.id, name=wanted.session, policy=wanted.policy)
+    of_role = {"role": wanted.role, "role_id": role.id, "trust_id": role.trust_in(asked.principal.user)}
+    return _begin(asked, wanted.seconds, name=wanted.session, policy=wanted.policy, **of_role)
 
 
 def _is_let(asked: _Asked, action: str, resource: str) -> bool:

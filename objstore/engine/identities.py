@@ -102,7 +102,9 @@ class Identities:
 
     async def _resolve_role(self, name: str) -> RoleIdentity | None:
         role = await self._read(Role, name)
-        return RoleIdentity(role.id, role.trusted, await self._documents(role.policies)) if role is not None else None
+        if role is None:
+            return None
+        return RoleIdentity(role.id, role.trusted, await self._documents(role.policies), role.trust_ids)
 
     async def _documents(self, names: tuple[str, ...]) -> tuple[tuple[str, bytes], ...]:
         return tuple(zip(names, await asyncio.gather(*map(self._document, names)), strict=True))
@@ -176,10 +178,13 @@ class Identities:
 
     async def trust(self, role: str, user: str) -> None:
         await self._one(User, user)
+        id = self._random_id()
 
         def edit(found: Role) -> Role:
-            left = tuple(name for name in found.trusted if name != user)
-            return msgspec.structs.replace(found, trusted=(*left, user))
+            if user in found.trusted:
+                return found
+            ids = (*found.trust_ids, (user, id))
+            return msgspec.structs.replace(found, trusted=(*found.trusted, user), trust_ids=ids)
 
         await self._edit(Role, role, edit)
 
@@ -187,7 +192,9 @@ class Identities:
         def edit(found: Role) -> Role:
             if user not in found.trusted:
                 raise NotFound(f"role {role!r} does not trust user {user!r}")
-            return msgspec.structs.replace(found, trusted=tuple(name for name in found.trusted if name != user))
+            left = tuple(name for name in found.trusted if name != user)
+            ids = tuple((name, id) for name, id in found.trust_ids if name != user)
+            return msgspec.structs.replace(found, trusted=left, trust_ids=ids)
 
         await self._edit(Role, role, edit)
 

@@ -40,6 +40,7 @@ class Role(msgspec.Struct, frozen=True, array_like=True):
     created_ms: int
     trusted: tuple[str, ...] = ()  # users that may assume it
     policies: tuple[str, ...] = ()  # attached, by name
+    trust_ids: tuple[tuple[str, str], ...] = ()  # user, id: of each trust that was given after the role was made
 
 
 class Principal(NamedTuple):
@@ -85,6 +86,11 @@ class RoleIdentity(NamedTuple):
     id: str
     trusted: tuple[str, ...]
     policies: tuple[tuple[str, bytes], ...]
+    trust_ids: tuple[tuple[str, str], ...]
+
+    def trust_in(self, user: str) -> str | None:
+        """Its id: a trust that is given anew has another. None: there is none."""
+        return dict(self.trust_ids).get(user, "") if user in self.trusted else None
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True):
@@ -100,6 +106,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     role_id: str = ""
     name: str = ""
     policy: bytes = b""  # it may do no more than this allows; b"": whatever the role or user may
+    trust_id: str = ""  # of the role in the user
 
 
 class BucketPolicy(msgspec.Struct, frozen=True, array_like=True):

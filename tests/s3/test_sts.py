@@ -264,6 +264,24 @@ def test_a_session_ends_with_what_is_behind_it(world: World, what: str) -> None:
     assert error_code(s3.get_object, Bucket="mine", Key="a/x") == "InvalidToken"
 
 
+def test_a_trust_that_is_given_anew_brings_no_session_back(world: World) -> None:
+    ann, bea = world.user("ann"), world.user("bea")
+    world.role("reader", "readonly")
+    store = world.identities
+    world.run(store.trust("reader", "bea"))
+    other = world.s3(world.assume(bea, "reader"))
+    for _ in range(2):  # the trust that the role was made with, then one that it was given
+        s3 = world.s3(world.assume(ann, "reader"))
+        world.run(store.trust("reader", "ann"))  # which it has
+        world.forget()
+        assert s3.get_object(Bucket="mine", Key="a/x")
+        world.run(store.distrust("reader", "ann"))
+        world.run(store.trust("reader", "ann"))
+        world.forget()
+        assert error_code(s3.get_object, Bucket="mine", Key="a/x") == "InvalidToken"
+    assert other.get_object(Bucket="mine", Key="a/x")
+
+
 def test_what_a_role_may_changes_under_its_sessions(world: World) -> None:
     ann = world.user("ann")
     world.role("changing", "readonly")
