@@ -45,6 +45,7 @@ class Copier:
         body = _Summed(client.read(key, found, 0, found.size), parts)
         original = Original(found.size, found.etag, found.modified_ms, found.headers, parts, tags)
         checks = _Checks(key, found, body)
+        bucket = await self._engine.get_bucket(bucket.name, fresh=False)  # the caller's may have waited for hours
         await self._engine.adopt_object(
             bucket.name,
             key,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import socket
 import threading
@@ -273,6 +274,25 @@ def test_copies_in_an_encrypted_bucket_are_encrypted(moving: Migration) -> None:
     assert moving.new.head_object(Bucket=BUCKET, Key="k")["ServerSideEncryption"] == "AES256"
     assert body(moving.new, "k") == text
     assert not any(b"plain text" in stored for stored in moving.engine.stored.values())
+
+
+def test_a_page_that_is_being_copied_heeds_encryption_that_is_set_meanwhile(
+    moving: Migration, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+    moving.old.put_object(Bucket=BUCKET, Key="k", Body=b"plain text " * 50_000)
+    moving.begin()
+
+    async def waiting_for_its_turn(*_: object) -> None:
+        configuration = {"Rules": [rule]}
+        await asyncio.to_thread(
+            moving.new.put_bucket_encryption, Bucket=BUCKET, ServerSideEncryptionConfiguration=configuration
+        )
+
+    monkeypatch.setattr(moving.walker, "_pace", waiting_for_its_turn)
+    assert moving.walk().verified == 1
+    assert not any(b"plain text" in stored for stored in moving.engine.stored.values())
+    assert moving.new.head_object(Bucket=BUCKET, Key="k")["ServerSideEncryption"] == "AES256"
 
 
 # --- the walk
