@@ -102,6 +102,7 @@ class BlockingClient:
         sock.settimeout(_left(deadline))
         count = sock.recv_into(connection.buffer())
         if not count:
+            self.close()
             raise Unreachable(f"{self._address}: the other side closed the connection before the answer came")
         return list(connection.filled(count))
 

@@ -106,6 +106,23 @@ def test_nobody_there_is_unreachable() -> None:
         client.call(Ping())
 
 
+def test_a_connection_that_the_other_side_closed_is_not_used_again() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def hang_up() -> None:
+            with listener.accept()[0] as connection:
+                connection.recv(4096)
+
+        thread = threading.Thread(target=hang_up)
+        thread.start()
+        client = BlockingClient(f"127.0.0.1:{listener.getsockname()[1]}", SECRET, CLUSTER, PATIENCE_S)
+        with pytest.raises(Unreachable, match="closed the connection"):
+            client.call(Ping())
+        thread.join()
+    with client, pytest.raises(Unreachable, match="no connection"):
+        client.call(Ping())
+
+
 def test_a_listener_that_never_answers_meets_the_deadline() -> None:
     with socket.create_server(("127.0.0.1", 0)) as mute:
         with BlockingClient(f"127.0.0.1:{mute.getsockname()[1]}", SECRET, CLUSTER) as client:
