@@ -172,7 +172,7 @@ class Multipart:
                 made = await self._made(bucket.id, key, upload)
                 if made is None or made.etag != etag:
                     break
-                # it was forgotten long after it had made the object
+                await self._buckets.confirm(bucket_name, bucket.id)  # it was forgotten long after it made the object
                 return info_of(bucket_name, key, made, b"", versioned=bool(bucket.versioning))
             if state.status == "aborted":
                 break
@@ -192,6 +192,7 @@ class Multipart:
             if state.status == "completed":
                 if state.etag != etag:
                     raise InvalidPart("this upload was completed already, with other parts")
+                await self._buckets.confirm(bucket_name, bucket.id)  # who ended it may not have (INV-8)
                 return await self._result(bucket_name, bucket, key, upload, version)
             if state.status == "completing" and state.etag == etag:
                 try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -12,8 +13,8 @@ from objstore.engine import buckets
 from objstore.engine.buckets import CACHE_S
 from objstore.engine.engine import Engine
 from objstore.engine.peers import ToldBy
-from objstore.model.errors import NoSuchBucket, QuorumLost
-from objstore.model.ids import NodeId
+from objstore.model.errors import BucketNotEmpty, NoSuchBucket, NoSuchUpload, QuorumLost
+from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import Value
 from objstore.wire.messages import RegRead, RegReads, Request
 from tests.sim.boards import SimBoards
@@ -267,3 +268,31 @@ def test_a_bucket_is_as_old_as_the_question_for_it() -> None:
             assert (await one.get_bucket("b", fresh=False)).config == {"policy": b"deny"}
 
     run(main, 1)
+
+
+def test_a_complete_that_is_repeated_keeps_the_bucket_of_its_object() -> None:
+    """INV-8: the first made the object behind a deleter's look and failed; another request ended the upload for it."""
+
+    async def main() -> None:
+        async with SimCluster(4, nodes=6) as sim:
+            one, two = sim.engines
+            await two.create_bucket("b")
+            upload = await two.create_upload("b", "k", {})
+            parts = [(1, (await two.put_part("b", "k", upload, 1, body(b"part"), 4)).etag)]
+            look = one._buckets._holds_something
+
+            async def overtaken(bucket: BucketId) -> bool:
+                found = await look(bucket)
+                with patch.object(two._buckets, "confirm", side_effect=QuorumLost("")), pytest.raises(QuorumLost):
+                    await two.complete_upload("b", "k", upload, parts)
+                with pytest.raises(NoSuchUpload):
+                    await two.abort_upload("b", "k", upload)
+                assert (await two.complete_upload("b", "k", upload, parts)).size == 4
+                return found
+
+            one._buckets._holds_something = overtaken  # type: ignore[method-assign]
+            with pytest.raises(BucketNotEmpty):
+                await one.delete_bucket("b")
+            assert (await one.head_object("b", "k")).size == 4
+
+    run(main, 4)
