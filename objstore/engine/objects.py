@@ -229,7 +229,7 @@ class Objects:
                     await self.commit(bucket.id, key, version, data, condition, tell, event, mode=mode)
                     return version
                 except BecameVersioned:
-                    mode = (await self._buckets.get(bucket_name, fresh=True)).versioning
+                    mode = (await self._buckets.confirm(bucket_name, bucket.id)).versioning  # not of a namesake
                     version = msgspec.structs.replace(version, null=mode != ENABLED)
                 except _NoInlineRoom:
                     plain = unsealed_inline(data, version.size, sealing) if sealing is not None else data

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import patch
 
@@ -294,5 +295,31 @@ def test_a_complete_that_is_repeated_keeps_the_bucket_of_its_object() -> None:
             with pytest.raises(BucketNotEmpty):
                 await one.delete_bucket("b")
             assert (await one.head_object("b", "k")).size == 4
+
+    run(main, 4)
+
+
+def test_a_write_that_finds_versions_in_a_bucket_that_is_gone_ends() -> None:
+    """A refused write has left them. The bucket that has the name now is not versioned, however often it is asked."""
+
+    async def main() -> None:
+        async with SimCluster(4, nodes=6) as sim:
+            one, two = sim.engines
+
+            async def slow(delay_s: float) -> AsyncIterator[bytes]:
+                await asyncio.sleep(delay_s)
+                yield b"x"
+
+            await one.create_bucket("b")
+            early = asyncio.ensure_future(two.put_object("b", "k", slow(0.8), 1, {}))
+            await asyncio.sleep(0.1)
+            await one.configure_bucket("b", lambda state: replace(state, versioning="Enabled"))
+            late = asyncio.ensure_future(one.put_object("b", "k", slow(0.4), 1, {}))
+            await asyncio.sleep(0.1)
+            await one.delete_bucket("b")
+            await one.create_bucket("b")
+            for write in (late, early):
+                with pytest.raises(NoSuchBucket):
+                    await asyncio.wait_for(write, 5.0)
 
     run(main, 4)
