@@ -35,14 +35,14 @@ def compute_layout(
     _check(nodes, code)
     ordered = sorted(nodes, key=lambda node: node.id)
     rows = 1 << partition_bits
-    if previous is None:
-        data = _table("data", ordered, rows, code.shards, None)
-        meta = _table("meta", ordered, rows, code.replicas, None)
-    else:
+    old_data = old_meta = None
+    if previous is not None:
         index: dict[NodeId, int] = {node.id: i for i, node in enumerate(ordered)}
         translated = [index.get(node) for node in previous.nodes]
-        data = _table("data", ordered, rows, code.shards, [[translated[n] for n in row] for row in previous.data])
-        meta = _table("meta", ordered, rows, code.replicas, [[translated[n] for n in row] for row in previous.meta])
+        old_data = [[translated[n] for n in row] for row in previous.data]
+        old_meta = [[translated[n] for n in row] for row in previous.meta]
+    data = _table("data", ordered, rows, code.shards, code.m, old_data)
+    meta = _table("meta", ordered, rows, code.replicas, code.m, old_meta)
     return Layout(tuple(node.id for node in ordered), data, meta)
 
 
@@ -64,11 +64,11 @@ def _check(nodes: Sequence[Node], code: ErasureCode) -> None:
 
 
 def _table(
-    kind: str, nodes: Sequence[Node], rows: int, width: int, previous: Sequence[Sequence[int | None]] | None
+    kind: str, nodes: Sequence[Node], rows: int, width: int, m: int, previous: Sequence[Sequence[int | None]] | None
 ) -> Table:
     names = sorted({node.zone for node in nodes})
     zones = [names.index(node.zone) for node in nodes]
-    shares = fair_shares([node.capacity_bytes for node in nodes], zones, rows, width)
+    shares = fair_shares([node.capacity_bytes for node in nodes], zones, rows, width, m)
     seed = xxhash.xxh3_64_intdigest("\0".join([kind, *(node.id for node in nodes)]).encode())
     if previous is None:
         table = fresh(shares, rows, seed)

@@ -136,7 +136,8 @@ def moves_min(old: Layout, new: Layout, nodes: Sequence[Node]) -> int:
     names = sorted({node.zone for node in members})
     rows, width = len(new.data), len(new.data[0])
     zones = [names.index(node.zone) for node in members]
-    fair = fair_shares([node.capacity_bytes for node in members], zones, rows, width).fair
+    m = len(new.meta[0]) // 2  # of 2m+1 replicas
+    fair = fair_shares([node.capacity_bytes for node in members], zones, rows, width, m).fair
     counted = Counter(node for row in old.data for node in row)
     held = {old.nodes[node]: count for node, count in counted.items()}
     lacking = sum(max(0, floor(share) - held.get(node.id, 0)) for node, share in zip(members, fair, strict=True))

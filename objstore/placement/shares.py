@@ -5,8 +5,8 @@ nodes of one zone than that zone's limit. What a limit cuts off is shared by the
 Exact arithmetic (integers and fractions), so that everyone computes the same table everywhere.
 
 Zone limits. The aim is ceil(width / zones) per row, and it comes before balance: a small zone may have to hold
-more than its proportion. Where the zones are too few or too small for that, no limit could protect against the loss
-of a zone anyway; then balance decides and each zone takes its proportion.
+more than its proportion. Where the zones are too few or too small for that, balance decides and each zone takes its
+proportion; but no more of a row than may be lost, if the others can hold the rest.
 """
 
 from __future__ import annotations
@@ -26,8 +26,10 @@ class Shares:
     fair: tuple[Fraction, ...]  # per node: rows it should hold
 
 
-def fair_shares(weights: Sequence[int], zones: Sequence[int], rows: int, width: int) -> Shares:
-    """`zones`: the zone of each node, numbered from 0 without gaps. Needs at least `width` nodes."""
+def fair_shares(weights: Sequence[int], zones: Sequence[int], rows: int, width: int, may_lose: int) -> Shares:
+    """`zones`: the zone of each node, numbered from 0 without gaps. Needs at least `width` nodes.
+
+    `may_lose`: of how many of its nodes a row survives the loss."""
     members: list[list[int]] = [[] for _ in range(max(zones) + 1)]
     for node, zone in enumerate(zones):
         members[zone].append(node)
@@ -36,6 +38,9 @@ def fair_shares(weights: Sequence[int], zones: Sequence[int], rows: int, width: 
     if sum(limits) < width:
         free = _fill(weights, rows, rows * width)
         limits = [max(limits[z], ceil(sum(free[n] for n in zone) / rows)) for z, zone in enumerate(members)]
+        safe = [min(may_lose, len(zone)) for zone in members]
+        if max(limits) > may_lose and sum(safe) >= width:
+            limits = safe
     fair = _fill_zones(weights, members, [rows * limit for limit in limits], rows, width)
     return Shares(tuple(zones), tuple(limits), tuple(fair))
 

@@ -26,16 +26,16 @@ def counts(rows: Rows, nodes: Sequence[Node]) -> dict[str, int]:
     return {n.id: tally[n.id] for n in nodes}
 
 
-def zone_aim(nodes: Sequence[Node], width: int) -> int | None:
-    """Most nodes of one zone per row; None where the zones are too few or too small for it."""
+def zone_aim(nodes: Sequence[Node], width: int, m: int) -> int | None:
+    """Most nodes of one zone per row: an even part, or else m; None where the zones are too few or too small."""
     sizes = Counter(n.zone for n in nodes)
-    aim = math.ceil(width / len(sizes))
-    return aim if sum(min(aim, size) for size in sizes.values()) >= width else None
+    aims = (math.ceil(width / len(sizes)), m)
+    return next((aim for aim in aims if sum(min(aim, size) for size in sizes.values()) >= width), None)
 
 
-def fair(nodes: Sequence[Node], rows: int, width: int) -> dict[str, float]:
+def fair(nodes: Sequence[Node], rows: int, width: int, m: int) -> dict[str, float]:
     """Capacity's proportion, bent by: no node more than all rows, no zone more than its aim (where it has one)."""
-    aim = zone_aim(nodes, width)
+    aim = zone_aim(nodes, width, m)
     most = math.inf if aim is None else rows * aim
     by_zone: dict[str, list[Node]] = {}
     for n in nodes:
@@ -82,10 +82,10 @@ def greedy(nodes: Sequence[Node], rows: int, width: int, previous: Rows | None =
         load[low] += 1
 
 
-def moves_min(old: Rows, nodes: Sequence[Node], width: int) -> int:
+def moves_min(old: Rows, nodes: Sequence[Node], width: int, m: int) -> int:
     """No table of these shares is reached with fewer: what a node lacks must come to it, what has no node must go."""
     held = counts(old, nodes)
-    lacking = sum(max(0, math.floor(share + 1e-6) - held[n]) for n, share in fair(nodes, len(old), width).items())
+    lacking = sum(max(0, math.floor(share + 1e-6) - held[n]) for n, share in fair(nodes, len(old), width, m).items())
     return max(lacking, len(old) * width - sum(held.values()))
 
 

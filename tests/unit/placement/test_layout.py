@@ -34,7 +34,7 @@ def check_valid(layout: Layout, nodes: list[Node], code: ErasureCode, bits: int)
     assert set(layout.nodes) == members
     for rows, width in tables(layout, code):
         assert len(rows) == 1 << bits
-        aim = naive.zone_aim(nodes, width)
+        aim = naive.zone_aim(nodes, width, code.m)
         for row in rows:
             assert len(row) == width
             assert len(set(row)) == width and set(row) <= members
@@ -45,13 +45,13 @@ def check_even(layout: Layout, nodes: list[Node], code: ErasureCode) -> None:
     """Every node holds its fair share, rounded."""
     for rows, width in tables(layout, code):
         held = naive.counts(rows, nodes)
-        for owner, share in naive.fair(nodes, len(rows), width).items():
+        for owner, share in naive.fair(nodes, len(rows), width, code.m).items():
             assert abs(held[owner] - share) < 1 + 1e-6, (owner, share)
 
 
 def check_moves(old: Layout, new: Layout, nodes: list[Node], code: ErasureCode) -> None:
     for (before, width), (after, _) in zip(tables(old, code), tables(new, code), strict=True):
-        assert naive.changed(before, after) <= 1.05 * naive.moves_min(before, nodes, width) + len(nodes)
+        assert naive.changed(before, after) <= 1.05 * naive.moves_min(before, nodes, width, code.m) + len(nodes)
 
 
 CLUSTERS = [
@@ -218,6 +218,20 @@ def test_a_third_zone_lowers_the_limit_of_the_others() -> None:
     layout = compute_layout(after, CODE, BITS, old)
     check_valid(layout, after, CODE, BITS)
     assert quality(layout, after).data.zone_worst == quality(layout, after).data.zone_limit == 2
+
+
+@pytest.mark.parametrize(
+    ("code", "sizes"), [(ErasureCode(6, 3), (6, 3, 3, 1, 1)), (ErasureCode(8, 4), (12, 4, 4, 1, 1, 1))], ids=str
+)
+def test_small_zones_beside_them_do_not_cost_three_zones_their_safety(
+    code: ErasureCode, sizes: tuple[int, ...]
+) -> None:
+    """More zones lower the aim to what they cannot hold; m shards in each they can."""
+    nodes = [node(100 * zone + i, zone=f"z{zone}") for zone, size in enumerate(sizes) for i in range(size)]
+    old = compute_layout(nodes[: sum(sizes[:3])], code, 6)
+    for layout in (old, compute_layout(nodes, code, 6, old), compute_layout(nodes, code, 6)):
+        measured = quality(layout, nodes)
+        assert max(measured.data.zone_worst, measured.meta.zone_worst) <= code.m
 
 
 NODES = st.lists(

@@ -16,10 +16,10 @@ def zoned(code: ErasureCode, *sizes: int) -> ClusterMap:
     return ClusterMap("c" * 32, code, 7, "zfec", nodes, View(3, compute_layout(nodes, code, 7)))
 
 
-def test_the_first_node_of_a_new_zone_does_not_cost_the_survival_of_a_zone_unsaid() -> None:
+def test_the_first_node_of_a_new_zone_does_not_cost_the_survival_of_a_zone() -> None:
     now, new = zoned(ErasureCode(8, 4), 6, 4, 4), a_node(99, zone="new")
     add: list[Change] = [Add(new.id, new.name)]
-    assert any("in one zone" in why for why in judged(now, add, Evidence(leases(now, new), survey())))
+    assert judged(now, add, Evidence(leases(now, new), survey())) == []
 
 
 def test_metadata_must_survive_the_loss_of_a_zone_too() -> None:
