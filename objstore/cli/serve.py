@@ -31,6 +31,7 @@ from objstore.model.errors import ConfigError, ObjstoreError
 log = logging.getLogger(__name__)
 
 GARBAGE_ALLOCATIONS = 20_000  # between two looks for cycles
+NODE_SWITCH_S = 0.0005  # a thread that commits rows keeps the event loop waiting so long, several times a request
 REPAIRER_NICE = 5  # it gives way to gateways and nodes of the same machine, and still gets a seventh beside them
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
@@ -153,6 +154,8 @@ async def _live(context: Context) -> None:
     """From start to the cancellation that ends it; raises what is fatal."""
     if context.role == "repairer":
         os.nice(REPAIRER_NICE)  # of this thread, and of those that it starts: so before there are any
+    if context.role == "node":
+        sys.setswitchinterval(NODE_SWITCH_S)
     async with context.exporter.running(listens=not context.worker), ROLES[context.role](context) as address:
         ready = {"ready": True, "role": context.role, "name": context.name, "address": address, "pid": os.getpid()}
         _collect_less()

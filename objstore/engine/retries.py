@@ -47,12 +47,13 @@ class Retries:
     ) -> None:
         """Wait before another attempt than that under `topology`; QuorumLost near the deadline, or with too many gone.
         `round_s`: what a write usually takes."""
-        pause = LOST_PAUSE_S
+        pause, partition = LOST_PAUSE_S, topology.partition_of_register(key)
         if why is Retry.STALE:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(0.0, deadline - self._clock.monotonic())):
-                    await self._peers.refresh(topology, topology.partition_of_register(key))
-            pause = min(ROUND_S_MIN * 2**attempt, LOST_PAUSE_S)  # there may be no later map to be had for a while
+                    await self._peers.refresh(topology, partition)
+            is_later = self._peers.topology.meta_view(partition).tag > topology.meta_view(partition).tag
+            pause = 0.0 if is_later else min(ROUND_S_MIN * 2**attempt, LOST_PAUSE_S)  # there may be none for a while
         elif why is Retry.CONTENDED:
             pause = min(2 * max(round_s, ROUND_S_MIN) * sqrt(attempt), PAUSE_S_MAX) * self._random.uniform(0.5, 1.5)
         left_s = deadline - self._clock.monotonic()

@@ -9,12 +9,13 @@ computes the owners of a view. While `next` is set a partition is *joint* until 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from functools import lru_cache
 from typing import Literal, get_args
 
 import msgspec
 
 from objstore.model.errors import InvalidRequest
-from objstore.model.formats import msgpack_decoder
+from objstore.model.formats import Buffer, msgpack_decoder
 from objstore.model.ids import NodeId
 from objstore.model.scrubbing import ScrubReport
 
@@ -23,6 +24,7 @@ Level = Literal["ok", "near", "full", "backfill", "reserve"]
 repair either, and in the reserve only what gives space back."""
 
 LEVELS: tuple[Level, ...] = get_args(Level)  # ascending
+_NONE = msgspec.Raw(msgspec.msgpack.encode(None))
 
 
 def is_at_least(level: Level, bound: Level) -> bool:
@@ -226,10 +228,30 @@ def who_died(known: Iterable[GatewayLease], alive: Iterable[GatewayLease]) -> li
     return [lease for lease in known if lease.name not in names]
 
 
+class _Undecoded(ClusterMap, frozen=True):
+    current: msgspec.Raw  # type: ignore[assignment]
+    next: msgspec.Raw = _NONE  # type: ignore[assignment]
+
+
+_decode_but_views = msgpack_decoder(_Undecoded, "the cluster map", known=1)
+_decode_view = lru_cache(2)(msgspec.msgpack.Decoder(View).decode)
+
+
+def decode_map(raw: Buffer) -> ClusterMap:
+    """Raises Fatal for an unknown format, msgspec.DecodeError for what is no map.
+
+    Its views are nearly all of it, and the same in the many maps of one change. Every process reads each of these at
+    the same moment, while clients wait: so views are decoded once."""
+    found = _decode_but_views(raw)
+    fields = msgspec.structs.asdict(found)
+    fields["current"] = _decode_view(bytes(found.current))
+    fields["next"] = None if found.next == _NONE else _decode_view(bytes(found.next))
+    return ClusterMap(**fields)
+
+
 encode_identity = msgspec.json.Encoder().encode
 decode_identity = msgspec.json.Decoder(ClusterIdentity).decode
 encode_map = msgspec.msgpack.Encoder().encode
-decode_map = msgpack_decoder(ClusterMap, "the cluster map", known=1)
 encode_lease = msgspec.msgpack.Encoder().encode
 decode_node_lease = msgspec.msgpack.Decoder(NodeLease).decode
 decode_gateway_lease = msgspec.msgpack.Decoder(GatewayLease).decode

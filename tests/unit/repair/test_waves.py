@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from objstore.cluster.port import MAP_KEY
+from objstore.engine.listing import LOST_PAUSE_S
+from objstore.engine.retries import ROUND_S_MIN, Retries
 from objstore.model.clock import Ballot
 from objstore.model.cluster import ClusterMap, View, decode_map, encode_map
 from objstore.model.ids import NodeId
 from objstore.placement.topology import Topology
+from objstore.register.proposer import Retry
 from objstore.repair import comparing, fencing, transition
 from objstore.repair.fencing import fence, next_wave
 from objstore.wire.messages import RegInstall, Request
@@ -166,6 +170,24 @@ def test_a_small_partition_that_is_stuck_costs_the_waves_of_large_ones_no_step(m
         world.acceptors.silent = set(map(NodeId, "EF"))
         steps = [await leader.advance(world.coordinator.now()) for _ in range(4)]
         assert [step.now.map.synced_count for step in steps] == [0, 1, 2, 3]
+
+    run(main, 1)
+
+
+def test_who_is_refused_and_knows_a_later_map_tries_again_at_once() -> None:
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, repairer_count=1) as cluster:
+            cluster.stop("repairer1")
+            peers, now = cluster.engines[0].peers, decode_map(cluster.peek(MAP_KEY) or b"")
+            clock, known = Mock(monotonic=lambda: 0.0), peers.topology
+            later = replace(now, next=replace(now.current, epoch=now.current.epoch + 1))
+            await cluster.coordinator("test").put(MAP_KEY, encode_map(later))
+            await asyncio.sleep(1)
+            began = asyncio.get_running_loop().time()
+            await Retries(peers, clock, Mock()).pause(Retry.STALE, 9, 5.0, key_of(1), known, 0.0)
+            assert asyncio.get_running_loop().time() - began < ROUND_S_MIN
+            await Retries(peers, clock, Mock()).pause(Retry.STALE, 9, 5.0, key_of(1), peers.topology, 0.0)
+            assert asyncio.get_running_loop().time() - began >= LOST_PAUSE_S
 
     run(main, 1)
 
