@@ -18,13 +18,26 @@ from objstore.engine.calls import Calls
 from objstore.model.cluster import ClusterMap
 from objstore.model.ids import NodeId
 from objstore.ports import Buffer, Clock
-from objstore.wire.messages import Ok, RegAccepts, RegInstall, RegPull, RegReads, Reply, Request
+from objstore.wire.messages import (
+    Ok,
+    RegAccepts,
+    RegBlanks,
+    RegDrop,
+    RegFence,
+    RegInstall,
+    RegPull,
+    RegReads,
+    Reply,
+    Request,
+)
 
 ROWS: Final = {"ballots": 256, "values": 64, "install": 32}  # that take a node 1 or 2 ms
 CALL_S: Final = 0.004  # where calls take longer, pages are as many times longer
 GROWTH_MAX: Final = 8  # a slow node takes the longer for a page, the longer that is
 ALONE_S: Final = 0.015  # then the next call begins beside it: its node may be far, or hang
 RECENT: Final = 3  # calls, of which the quickest counts: one slow sync is no reason
+
+_IN_TURNS: Final = (RegPull, RegInstall, RegReads, RegAccepts, RegDrop, RegFence, RegBlanks)
 
 _Answer = tuple[Reply, bytes | memoryview]
 
@@ -38,8 +51,8 @@ def has_margin(cluster_map: ClusterMap, calls: Calls) -> bool:
 
 
 class Trickle:
-    """Calls. While it `is_wanted` pulls and installs are cut, and take turns with the pages of anti-entropy, which are
-    small as they come; all else passes."""
+    """Calls. While it `is_wanted` pulls and installs are cut. They take turns with the pages of anti-entropy, which are
+    small as they come, and with what begins a change, for which all nodes would want a core at once; others pass."""
 
     def __init__(self, calls: Calls, clock: Clock, is_wanted: Callable[[], bool]) -> None:
         self._calls = calls
@@ -50,7 +63,7 @@ class Trickle:
         self.is_up = calls.is_up
 
     async def call(self, node: NodeId, request: Request, payload: Buffer = b"", *, timeout_s: float = 4.0) -> _Answer:
-        if not isinstance(request, RegPull | RegInstall | RegReads | RegAccepts) or not self._is_wanted():
+        if not isinstance(request, _IN_TURNS) or not self._is_wanted():
             return await self._calls.call(node, request, payload, timeout_s=timeout_s)
         if isinstance(request, RegInstall):
             return await self._install(node, request, memoryview(payload), timeout_s)

@@ -16,6 +16,7 @@ from objstore.model.ids import NodeId
 from objstore.node.registers import RegisterStore
 from objstore.ports import Buffer
 from objstore.repair import throttle, trickle
+from objstore.repair.fencing import fence
 from objstore.repair.reading import Whole, installing, look_at, pull_whole
 from objstore.repair.surveyor import Surveyor
 from objstore.repair.transition import Transition
@@ -53,8 +54,8 @@ class Nodes:
     async def call(
         self, node: NodeId, request: m.Request, payload: Buffer = b"", *, timeout_s: float = 4.0
     ) -> tuple[m.Reply, bytes]:
-        assert isinstance(request, m.RegPull | m.RegInstall)
-        self.rows.append(request.limit if isinstance(request, m.RegPull) else len(request.keys))
+        if isinstance(request, m.RegPull | m.RegInstall):
+            self.rows.append(request.limit if isinstance(request, m.RegPull) else len(request.keys))
         self.under_way += 1
         self.most_under_way = max(self.most_under_way, self.under_way)
         try:
@@ -78,6 +79,17 @@ def test_what_is_installed_in_pieces_is_pulled_in_pieces_as_it_was(is_wanted: bo
         pulled = [one async for page in pull_whole(nodes.trickle, B, 0, KEYS, KEYS[::every]) for one in page]
         assert pulled == RECORDS[::every]
         assert (max(nodes.rows) == 7) is is_wanted
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize(("is_wanted", "at_once"), [(True, 1), (False, 2)])
+def test_nodes_are_prepared_and_fenced_one_after_the_other(is_wanted: bool, at_once: int) -> None:
+    async def main() -> None:
+        nodes = Nodes(is_wanted=is_wanted)
+        await asyncio.gather(*[nodes.trickle.call(node, m.RegDrop([0], 3)) for node in (A, B)])
+        assert await fence(nodes.trickle, {1: (A, B)}, 3) == {A: {1}, B: {1}}
+        assert nodes.most_under_way == at_once
 
     run(main, 1)
 
