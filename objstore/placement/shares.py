@@ -39,7 +39,7 @@ def fair_shares(weights: Sequence[int], zones: Sequence[int], rows: int, width: 
         free = _fill(weights, rows, rows * width)
         limits = [max(limits[z], ceil(sum(free[n] for n in zone) / rows)) for z, zone in enumerate(members)]
         safe = [min(may_lose, len(zone)) for zone in members]
-        if max(limits) > may_lose and sum(safe) >= width:
+        if max(limits) > may_lose and sum(safe) >= max(width, 2 * may_lose + 1):  # of no use without the metadata
             limits = safe
     fair = _fill_zones(weights, members, [rows * limit for limit in limits], rows, width)
     return Shares(tuple(zones), tuple(limits), tuple(fair))

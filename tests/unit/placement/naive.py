@@ -29,8 +29,8 @@ def counts(rows: Rows, nodes: Sequence[Node]) -> dict[str, int]:
 def zone_aim(nodes: Sequence[Node], width: int, m: int) -> int | None:
     """Most nodes of one zone per row: an even part, or else m; None where the zones are too few or too small."""
     sizes = Counter(n.zone for n in nodes)
-    aims = (math.ceil(width / len(sizes)), m)
-    return next((aim for aim in aims if sum(min(aim, size) for size in sizes.values()) >= width), None)
+    aims = ((math.ceil(width / len(sizes)), width), (m, max(width, 2 * m + 1)))
+    return next((aim for aim, needed in aims if sum(min(aim, size) for size in sizes.values()) >= needed), None)
 
 
 def fair(nodes: Sequence[Node], rows: int, width: int, m: int) -> dict[str, float]:

@@ -234,6 +234,12 @@ def test_small_zones_beside_them_do_not_cost_three_zones_their_safety(
         assert max(measured.data.zone_worst, measured.meta.zone_worst) <= code.m
 
 
+def test_no_room_is_given_for_the_safety_of_shards_where_metadata_cannot_have_it() -> None:
+    """Six shards fit with three in the large zone, seven replicas do not."""
+    nodes = [node(i, zone="large" if i < 10 else f"z{i}") for i in range(13)]
+    assert quality(compute_layout(nodes, ErasureCode(3, 3), 6), nodes).data.zone_worst == 5
+
+
 NODES = st.lists(
     st.builds(
         lambda number, capacity, zone: node(number, capacity, f"z{zone}"),
