@@ -175,8 +175,7 @@ class Directory:
     # --- following ---
 
     async def _follow(self, prefix: str) -> None:
-        """Leases change together, and are read after a pause. The map before it: who goes by an old one is refused."""
-        revision, (before_s, after_s) = -1, (PAUSE_S, 0.0) if prefix == NODES else (0.0, PAUSE_S)
+        revision = -1
         while True:
             try:
                 if revision >= 0:
@@ -184,9 +183,8 @@ class Directory:
                     self._heard()
                     if newest == revision and not self._forgiven:
                         continue
-                    await asyncio.sleep(before_s)
+                    await asyncio.sleep(PAUSE_S)
                 revision = await self._read(prefix)
-                await asyncio.sleep(after_s)
             except ObjstoreError as error:
                 revision = -1  # the coordinator may come back as another one: read, whatever its revision
                 self._lost(error)

@@ -11,13 +11,12 @@ import msgspec
 import pytest
 
 from objstore.cluster.bootstrap import first_map
-from objstore.cluster.directory import AMNESTY_S, PAUSE_S, Directory
+from objstore.cluster.directory import AMNESTY_S, Directory
 from objstore.cluster.port import MAP_KEY, NODES, Entry
 from objstore.cluster.store import CoordinatorStore
 from objstore.model.cluster import ClusterMap, ErasureCode, NodeLease, decode_map, encode_lease, encode_map
 from objstore.model.errors import Unavailable
 from objstore.model.ids import NodeId
-from tests.sim import loop
 from tests.sim.coordinator import LocalCoordinator, ManualClock
 from tests.unit.cluster.steps import until
 
@@ -150,22 +149,6 @@ def test_it_follows_the_map_and_the_nodes() -> None:
         await until(lambda: world.names == ["n1", "n2"], "one node less")
 
     run(body)
-
-
-def test_a_map_is_read_at_once_and_those_that_follow_together() -> None:
-    async def main() -> None:
-        world, seen = World(), []
-        world.directory.start()
-        await asyncio.sleep(1)
-        for epoch in (1, 2, 3):
-            await world.put_map(make_map(epoch))
-            await asyncio.sleep(PAUSE_S / 10)
-            seen.append(world.epoch)
-        await asyncio.sleep(PAUSE_S)
-        assert (seen, world.epoch) == ([1, 1, 1], 3)
-        await world.directory.close()
-
-    loop.run(main, 1)
 
 
 def test_the_maps_of_one_change_share_their_views() -> None:
