@@ -373,7 +373,8 @@ def test_what_a_gateway_cannot_hold_is_left_to_the_repairer(monkeypatch: pytest.
     play(script)
 
 
-def test_an_event_that_the_target_refuses_does_not_hold_up_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def refusing_poison(monkeypatch: pytest.MonkeyPatch) -> None:
     answer = Webhook.answer
 
     async def picky(self: Webhook, request: web.BaseRequest) -> web.StreamResponse:
@@ -382,6 +383,9 @@ def test_an_event_that_the_target_refuses_does_not_hold_up_other_keys(monkeypatc
 
     monkeypatch.setattr(Webhook, "answer", picky)
 
+
+@pytest.mark.usefixtures("refusing_poison")
+def test_an_event_that_the_target_refuses_does_not_hold_up_other_keys() -> None:
     async def script(store: Store) -> None:
         await store.begin(courier=False)
         pending: dict[bytes, Any] = {}
@@ -427,17 +431,10 @@ def test_why_a_target_fails_is_said_without_the_query_of_its_url() -> None:
     assert reason and "hunter2" not in reason
 
 
+@pytest.mark.usefixtures("refusing_poison")
 def test_an_event_that_is_refused_holds_up_no_key_whose_register_takes_longer_to_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    answer = Webhook.answer
-
-    async def picky(self: Webhook, request: web.BaseRequest) -> web.StreamResponse:
-        self.status = 400 if b"poison" in await request.read() else 200
-        return await answer(self, request)
-
-    monkeypatch.setattr(Webhook, "answer", picky)
-
     async def script(store: Store) -> None:
         await store.begin(courier=False)
         await store.put("poison")
