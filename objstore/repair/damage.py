@@ -6,9 +6,10 @@ import heapq
 from collections.abc import Mapping, Sequence
 from itertools import islice
 
+from objstore.cluster.port import DAMAGE, Coordinator
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space, split_upload_name
-from objstore.model.survey import Damage, DamageKind, DamagePage, HurtShard, Why
+from objstore.model.survey import Damage, DamageKind, DamagePage, HurtShard, Why, encode_damage
 from objstore.repair.dispatcher import Dispatcher
 from objstore.repair.inventory import Inventory, segments_of
 from objstore.repair.parking import Parked
@@ -19,6 +20,28 @@ LISTED_MAX = 500
 PER_PAGE = 100
 SHARDS_LISTED = 8  # per object
 AT_ONCE = 2000  # in a slice
+
+
+class DamageBoard:
+    """The keys `damage/0`, `damage/1` ... of the coordinator."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._shown: list[tuple[int, list[Damage]]] = []  # empty: not known
+
+    async def publish(self, found: Sequence[DamagePage]) -> None:
+        """Unless they are there; pages that are not needed any more go. Raises what the coordinator raises."""
+        wanted = [(page.total, page.items) for page in found]
+        if wanted == self._shown:
+            return
+        self._shown = []  # a put that fails may have happened
+        keys = [f"{DAMAGE}{number}" for number in range(len(found))]
+        for key, page in zip(keys, found, strict=True):
+            await self._coordinator.put(key, encode_damage(page))
+        for entry in (await self._coordinator.range(DAMAGE))[0]:
+            if entry.key not in keys:
+                await self._coordinator.delete(entry.key)
+        self._shown = wanted
 
 
 def printable(raw: bytes) -> str:

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 import msgspec
 
 from objstore.cluster.detector import FailureDetector, Health, Status
-from objstore.cluster.port import DAMAGE, MAP_KEY, SURVEY_KEY
+from objstore.cluster.port import MAP_KEY, SURVEY_KEY
 from objstore.cluster.topology import read_leases
 from objstore.engine.rebuilding import Rebuilder
 from objstore.engine.tasks import meanwhile
@@ -34,13 +34,13 @@ from objstore.model.cluster import ClusterMap, Level, NodeLease, decode_map, is_
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.plan import describe
-from objstore.model.survey import DamagePage, Survey, decode_survey, encode_damage, encode_survey
+from objstore.model.survey import Survey, decode_survey, encode_survey
 from objstore.notify.sweeper import Sweeper
 from objstore.pulse import pause, pause_until
 from objstore.repair.account import Account, Picture, take_picture
 from objstore.repair.antientropy import AntiEntropy
 from objstore.repair.controller import Begin, CarryOut, Continue, Drop, Replace, decide, more_out_soon, waiting_for
-from objstore.repair.damage import pages
+from objstore.repair.damage import DamageBoard, pages
 from objstore.repair.dispatcher import Dispatcher, Silence
 from objstore.repair.findings import Findings
 from objstore.repair.garbage import Garbage
@@ -398,20 +398,14 @@ class Term:
             await pause(NOTIFY_S)
 
     async def publish_damage(self) -> None:
-        """Pages `damage/0`, `damage/1` ...; those that are not needed any more go."""
-        put: list[DamagePage] = []
+        board = DamageBoard(self._coordinator)
         await self._looked.wait()
         while True:
             assert self._picture is not None
             found = await pages(self._inventory, self._dispatcher, self._picture.as_of_ms, self._clock.monotonic())
             try:
-                if self._may_act() and [(p.total, p.items) for p in found] != [(p.total, p.items) for p in put]:
-                    for number, page in enumerate(found):
-                        await self._coordinator.put(f"{DAMAGE}{number}", encode_damage(page))
-                    for entry in (await self._coordinator.range(DAMAGE))[0]:
-                        if entry.key not in [f"{DAMAGE}{number}" for number in range(len(found))]:
-                            await self._coordinator.delete(entry.key)
-                    put = found
+                if self._may_act():
+                    await board.publish(found)
             except ObjstoreError as error:
                 log.info("the list of damage cannot be published now: %s", error)
             await pause(DAMAGE_S)

@@ -6,12 +6,16 @@ import asyncio
 
 import pytest
 
+from objstore.cluster.port import DAMAGE
+from objstore.cluster.store import CoordinatorStore
+from objstore.model.errors import Unavailable
 from objstore.model.ids import BucketId
 from objstore.model.records import Space
-from objstore.model.survey import Damage, HurtShard
-from objstore.repair.damage import LISTED_MAX, PER_PAGE, item_name, name_of, pages, printable
+from objstore.model.survey import Damage, DamagePage, HurtShard, decode_damage
+from objstore.repair.damage import LISTED_MAX, PER_PAGE, DamageBoard, item_name, name_of, pages, printable
 from objstore.repair.dispatcher import Silence
 from objstore.repair.record import Record
+from tests.sim.coordinator import LocalCoordinator, ManualClock
 from tests.sim.loop import run
 from tests.unit.repair.test_dispatcher import NODES, Bench, lose, misplace
 
@@ -140,3 +144,24 @@ def test_names_are_printable_and_parts_are_named_by_their_upload() -> None:
         assert name_of(bench.inventory, part)[0] == f"bucket {BucketId(bytes(16)).hex()}"
 
     run(main, 4)
+
+
+def test_damage_that_was_published_in_part_is_taken_back_when_it_is_healed(monkeypatch: pytest.MonkeyPatch) -> None:
+    coordinator = LocalCoordinator(CoordinatorStore(), ManualClock())
+    board, put = DamageBoard(coordinator), coordinator.put
+
+    async def put_and_go_away(key: str, value: bytes) -> None:
+        await put(key, value)
+        coordinator.away = True
+
+    async def main() -> None:
+        await board.publish([DamagePage(1, 0)])
+        with monkeypatch.context() as patch, pytest.raises(Unavailable):
+            patch.setattr(coordinator, "put", put_and_go_away)
+            await board.publish([DamagePage(2, 7)])
+        coordinator.away = False
+        for as_of_ms in (3, 4):  # the second is no news
+            await board.publish([DamagePage(as_of_ms, 0)])
+        assert [decode_damage(entry.value) for entry in (await coordinator.range(DAMAGE))[0]] == [DamagePage(3, 0)]
+
+    asyncio.run(main())
