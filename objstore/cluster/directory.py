@@ -63,7 +63,7 @@ class Directory:
         self._changed = asyncio.Event()  # replaced at every change
         self.topology: Topology | None = None
         self.raw_map = b""  # of `topology`
-        self.map_revision = 0  # of the map that the coordinator last showed
+        self._shown: Entry | None = None  # the last map of the coordinator that was taken
         self.last_contact = clock.monotonic()  # before the first answer: when we began to ask
         self._unreadable = ""  # why the map that the coordinator shows is of no use here
         self.problem = "not asked yet"  # why the coordinator did not answer; "" while it does
@@ -76,6 +76,11 @@ class Directory:
     def lost_at(self, node: NodeId) -> float:
         """Since when it is known to have no lease, in monotonic seconds; inf while it has one, or nobody can say."""
         return inf if node in self._nodes or NODES not in self._seen else self._lost_at.get(node, self._began)
+
+    @property
+    def map_revision(self) -> int:
+        """Of the map that the coordinator last showed."""
+        return 0 if self._shown is None else self._shown.revision
 
     @property
     def seen(self) -> tuple[int, ...] | None:
@@ -224,7 +229,7 @@ class Directory:
 
     def _see_map(self, entry: Entry, before: Topology | None) -> None:
         """What the coordinator shows. `before`: what was known when it was asked."""
-        if self.topology is not None and entry.revision == self.map_revision:
+        if entry == self._shown:  # not by its revision alone: one that was restored counts them again
             return
         found = self._readable(entry.value)
         if found is None:
@@ -234,7 +239,7 @@ class Directory:
             return
         if self.topology is not None and found.progress < self.topology.map.progress:
             return  # somebody offered a later one meanwhile
-        self.map_revision = entry.revision
+        self._shown = entry
         if entry.value != self.raw_map:
             self._take_map(entry.value, found)
 

@@ -429,3 +429,18 @@ def test_a_map_of_a_later_format_is_not_acted_on_and_said_why(caplog: pytest.Log
         await world.directory.close()
 
     asyncio.run(main())
+
+
+def test_a_later_map_is_taken_though_a_restored_coordinator_has_given_it_the_revision_of_ours() -> None:
+    async def body(world: World) -> None:
+        await world.put_map(make_map())
+        await world.directory.wait_ready(30)
+        revision = world.directory.map_revision
+        world.go_away()
+        await until(lambda: world.directory.problem != "", "noticed")
+        world.come_back(CoordinatorStore())
+        await world.put_map(make_map(epoch=2))
+        await world.directory.refresh()
+        assert (world.directory.map_revision, world.epoch) == (revision, 2)
+
+    run(body)
