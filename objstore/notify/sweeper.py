@@ -38,7 +38,7 @@ class Sweeper:
         self._pending = pending
         self._grace_s = grace_s
         self._seen: dict[bytes, tuple[int, float]] = {}  # of registers: their oldest event, since when it is known here
-        self._failed_at: dict[bytes, float] = {}  # when an event of theirs was last sent in vain
+        self._failed_at: dict[bytes, float] = {}  # when they were last tried in vain
         self.report: list[TargetReport] = []
 
     async def sweep(self, may_act: Callable[[], bool]) -> None:
@@ -52,6 +52,7 @@ class Sweeper:
                 await deliver(self._registers, self._sender, RegisterKey.unpack(key), partial(self._failed, key))
             except ObjstoreError as error:
                 log.info("events of register %s wait: %s", key.hex(), error)
+                self._failed(key)
 
         probes = self._probes(due)
         await in_parallel(WIDTH, probes, one)

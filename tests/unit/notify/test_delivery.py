@@ -15,7 +15,7 @@ from objstore.adapters.clock import SystemClock
 from objstore.engine.keystate import state_of
 from objstore.engine.types import WriteCondition
 from objstore.model import bucketconfig, limits
-from objstore.model.errors import PreconditionFailed
+from objstore.model.errors import PreconditionFailed, QuorumLost
 from objstore.model.notification import COPY, TAGGED, BucketNotification, Event, Rule, Waiting, waiting
 from objstore.model.records import RegisterKey, Space
 from objstore.notify import courier
@@ -453,6 +453,30 @@ def test_an_event_that_is_refused_holds_up_no_key_whose_register_takes_longer_to
         monkeypatch.setattr(store.engine.registers, "read", farther)
         for _ in range(10):
             store.clock.ahead_s += 3600
+            await sweeper.sweep(lambda: True)
+        assert [record["s3"]["object"]["key"] for record in store.hook.records] == ["good"]
+
+    play(script)
+
+
+def test_registers_that_cannot_be_read_do_not_fill_every_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("objstore.notify.sweeper.PER_ROUND", 2)
+
+    async def script(store: Store) -> None:
+        await store.begin(courier=False)
+        keys = "away1", "away2", "good"
+        for key in keys:
+            await store.put(key)
+        sweeper = Sweeper(store.engine.registers, store.sender, await store.pending(*keys), grace_s=0)
+        read = store.engine.registers.read
+
+        async def without_majority(key: RegisterKey, **options: Any) -> Any:
+            if key.name != b"good":
+                raise QuorumLost("its owners are down")
+            return await read(key, **options)
+
+        monkeypatch.setattr(store.engine.registers, "read", without_majority)
+        for _ in range(2):
             await sweeper.sweep(lambda: True)
         assert [record["s3"]["object"]["key"] for record in store.hook.records] == ["good"]
 
