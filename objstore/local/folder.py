@@ -76,7 +76,7 @@ class State(msgspec.Struct):
     access_key: str = ""
     secret_key: str = ""
     members: list[MemberState] = []
-    folder: str = ""  # where it was written: in a copy of that folder it tells of the processes of another cluster
+    inode: tuple[int, int] | None = None  # device and number of its folder: in a copy it tells of another's processes
     format: int = 1
 
     @property
@@ -102,6 +102,8 @@ class Folder:
     def create(self) -> None:
         from objstore.adapters.disk import make_folder  # not at the top: who only reads starts sooner
 
+        if os.path.exists(self._state) and self.read_shape() is None and self.read_state() is None:
+            raise ConfigError(f"{self._state} is not of objstore and would be replaced; give another --data")
         try:
             for path in (self.path, self.commands, self.logs, self.path / "data"):
                 make_folder(str(path), 0o700)
@@ -136,12 +138,15 @@ class Folder:
             return None
         except msgspec.MsgspecError:
             return None  # of another version, or torn by a power cut: it only describes processes that are gone
-        is_copy = os.path.isdir(state.folder) and not self.path.samefile(state.folder)
-        return None if is_copy else state
+        return state if state.inode in (None, self._inode()) else None
+
+    def _inode(self) -> tuple[int, int]:
+        found = self.path.stat()
+        return found.st_dev, found.st_ino
 
     def write_state(self, state: State) -> None:
         """Not synced: after a power cut there is nothing left that it could describe."""
-        state.folder = os.fsencode(self.path).decode(errors="replace")
+        state.inode = self._inode()
         write_private(self._state, msgspec.json.format(msgspec.json.encode(state), indent=1), durable=False)
 
     def clear_state(self) -> None:

@@ -123,4 +123,14 @@ def test_a_copy_of_a_folder_does_not_take_the_processes_of_the_original_for_its_
         (tmp_path / "link").symlink_to(folder.path)
         assert Folder(tmp_path / "link").running().pid == os.getpid()
         moved = Folder(folder.path.rename(tmp_path / "moved"))
+        folder.create()
         assert end_leftovers(moved, patience_s=0) == ["n1"]
+
+
+def test_a_state_file_of_another_program_is_left_alone(tmp_path: Path) -> None:
+    (tmp_path / "state.json").write_text('{"mine": 1}')
+    with pytest.raises(ConfigError, match="is not of objstore"):
+        make(tmp_path)
+    assert os.listdir(tmp_path) == ["state.json"]
+    Folder(tmp_path).write_shape(Shape(8, "4+2", 8))
+    make(tmp_path)  # in the folder of a cluster it is ours, torn by a power cut
