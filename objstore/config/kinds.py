@@ -155,6 +155,12 @@ def _webhook(value: object) -> str:
     return url
 
 
+def _without_query(url: object) -> str:
+    """Many receivers take their token there."""
+    place, _, query = str(url).partition("?")
+    return f"{place}?(hidden)" if query else place
+
+
 def _code(value: object) -> ErasureCode:
     try:
         return ErasureCode.parse(_text(value))
@@ -233,7 +239,7 @@ BANDWIDTH = Kind(
     lambda value: value if isinstance(value, str) else show_size(value),
 )
 SIZE_OR_OFF = _size_or("off")  # 0 = off
-WEBHOOK = Kind("an http:// or https:// URL without a user", _webhook)
+WEBHOOK = Kind("an http:// or https:// URL without a user", _webhook, _without_query)
 CLUSTER_SECRET = _secret(16)
 S3_SECRET = _secret(8)
 METRICS_TOKEN = _secret(16)

@@ -373,7 +373,8 @@ def test_targets_of_notifications_come_from_tables_and_the_environment(tmp_path:
         ("plain", "http://[::1]:1", "from outside"),
     ]
     shown = {row.key: row for row in found.describe()}
-    assert shown["notify.on-orders.url"].value == "https://h.example/e?a=b"
+    assert shown["notify.on-orders.url"].value == "https://h.example/e?(hidden)"
+    assert shown["notify.plain.url"].value == "http://[::1]:1"
     assert shown["notify.plain.secret"].origin == "environment OBJSTORE_NOTIFY__PLAIN__SECRET"
     assert "the secret of it" not in repr(found) + repr(list(shown.values()))
     assert load(path, {"OBJSTORE_NOTIFY__ON_ORDERS__URL": "http://y"}).notify[0].url == "http://y"
