@@ -18,7 +18,7 @@ from objstore.model.cluster import ErasureCode, Layout, Node
 from objstore.model.errors import InvalidRequest
 from objstore.model.ids import NodeId
 from objstore.model.limits import PARTITION_BITS_MAX
-from objstore.placement.shares import fair_shares, zone_limit
+from objstore.placement.shares import fair_shares
 from objstore.placement.table import adapted, fresh
 
 Table = tuple[tuple[int, ...], ...]
@@ -84,7 +84,7 @@ class TableQuality:
 
     fullest: float
     emptiest: float
-    zone_limit: int  # most nodes of one zone that a row should have
+    zone_limit: int  # so many nodes of one zone any row must have
     zone_worst: int  # ... and that one has
 
 
@@ -108,7 +108,9 @@ def _table_quality(table: Table, nodes: Sequence[Node]) -> TableQuality:
     loads = [copies[i] * capacity / (slots * node.capacity_bytes) for i, node in enumerate(nodes)]
     zones = [node.zone for node in nodes]
     worst = max(max(Counter(zones[node] for node in row).values()) for row in table)
-    return TableQuality(max(loads), min(loads), zone_limit(len(table[0]), len(set(zones))), worst)
+    sizes, width = Counter(zones).values(), len(table[0])
+    least = next(limit for limit in range(1, width + 1) if sum(min(limit, size) for size in sizes) >= width)
+    return TableQuality(max(loads), min(loads), least, worst)
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,7 +33,7 @@ def fair_shares(weights: Sequence[int], zones: Sequence[int], rows: int, width: 
     members: list[list[int]] = [[] for _ in range(max(zones) + 1)]
     for node, zone in enumerate(zones):
         members[zone].append(node)
-    aim = zone_limit(width, len(members))
+    aim = -(-width // len(members))
     limits = [min(aim, len(zone)) for zone in members]
     if sum(limits) < width:
         free = _fill(weights, rows, rows * width)
@@ -43,11 +43,6 @@ def fair_shares(weights: Sequence[int], zones: Sequence[int], rows: int, width: 
             limits = safe
     fair = _fill_zones(weights, members, [rows * limit for limit in limits], rows, width)
     return Shares(tuple(zones), tuple(limits), tuple(fair))
-
-
-def zone_limit(width: int, zones: int) -> int:
-    """The most nodes of one zone that a row should have."""
-    return -(-width // zones)
 
 
 def _fill(weights: Sequence[int], most: int, total: int) -> list[Fraction]:

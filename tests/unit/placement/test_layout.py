@@ -208,6 +208,7 @@ def test_a_zone_too_small_for_the_aim_is_not_filled_beyond_its_proportion() -> N
     nodes = [*cluster(8), node(99, zone="other")]
     layout = compute_layout(nodes, CODE, BITS)
     assert quality(layout, nodes).data.fullest <= 1.01
+    assert quality(layout, nodes).data.zone_limit == CODE.shards - 1, "shown as the best that is possible"
 
 
 def test_a_third_zone_lowers_the_limit_of_the_others() -> None:
