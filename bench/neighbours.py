@@ -28,7 +28,8 @@ from objstore.model.limits import KIB
 CONNECTIONS = 64  # of each: what is due and has found none by the end is not counted
 NEIGHBOURS = {"GET": Row("get", 4 * KIB, CONNECTIONS, 20), "PUT": Row("put", 4 * KIB, CONNECTIONS)}
 RATE = 20  # op/s of each
-ROWS = [row for row in rivals.ROWS if row.operation in ("put", "get", "list") and row.times == 1]
+# First reads end when all objects are read: neighbours would have the rest of the round to themselves.
+ROWS = [row for row in rivals.ROWS if row.operation in ("put", "get", "list") and row.times == 1 and not row.once]
 
 Found = Mapping[str, Rounds]  # of the load, and of each neighbour
 
