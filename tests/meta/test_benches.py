@@ -1,4 +1,4 @@
-"""What bench/README.md says there is, is there, and what it tells people to type can be typed."""
+"""What the pages of bench/ say there is, is there, and what they tell people to type can be typed."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ import shlex
 
 import pytest
 
-from bench import rivals, targets
+from bench import neighbours, rivals, targets
 from bench.figures import number
 from tests.meta.source import ROOT
 
 BENCH = ROOT / "bench"
 README = (BENCH / "README.md").read_text()
+PAGES = "\n".join(path.read_text() for path in sorted(BENCH.glob("*.md")))
 TYPED = [
     shlex.split(line.partition(" #")[0])
-    for block in re.findall(r"^```sh\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
+    for block in re.findall(r"^```sh\n(.*?)^```", PAGES, re.MULTILINE | re.DOTALL)
     for line in block.splitlines()
-] + [shlex.split(words) for words in re.findall(r"`(python -m bench\.[^`]+)`", README)]
+] + [shlex.split(words) for words in re.findall(r"`(python -m bench\.[^`]+)`", PAGES)]
 NOT_BENCHES = {"__init__", "figures", "delay", "namespaces", "servers"}
 
 
@@ -40,6 +41,7 @@ def test_the_figures_are_those_of_the_targets_and_rows_that_there_are() -> None:
     assert re.findall(r"^((?:first |walk )?\w+ \d.*? at once) ", README, re.MULTILINE) == [
         row.name for row in rivals.ROWS
     ]
+    assert re.findall(r"^beside (.* at once), op/s", PAGES, re.MULTILINE) == [row.name for row in neighbours.ROWS]
 
 
 @pytest.mark.parametrize("words", TYPED, ids=shlex.join)
