@@ -11,6 +11,8 @@ import asyncio
 import base64
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 import msgspec
@@ -126,7 +128,11 @@ class Identities:
     # --- users
 
     async def create_user(self, name: str) -> User:
+        """He inherits no key and no trust that was given to a former user of that name while that one was deleted."""
         _check_name(name)
+        left = await self._given_to(name)
+        if any(left) and await self._read(User, name) is None:  # in this order: else they could be of a new user
+            await self._take_back(name, *left)
         user = User(name, self._clock.wall_ms())
         await self._create(user, name)
         return user
@@ -141,15 +147,23 @@ class Identities:
         await self._edit(User, name, lambda user: msgspec.structs.replace(user, disabled=disabled))
 
     async def delete_user(self, name: str) -> None:
-        """And its access keys and the trust of roles, first: neither outlives a user, even if this ends half way."""
+        """And its access keys and the trust of roles, first, in case this ends half way."""
         await self._one(User, name)
         await self.set_user_disabled(name, True)
-        for key in await self.keys(name):
-            await self.delete_key(key.id)
-        for role in await self.roles():
-            if name in role.trusted:
-                await self.distrust(role.name, name)
+        await self._take_back(name, *await self._given_to(name))
         await self._remove(User, name)
+
+    async def _given_to(self, user: str) -> tuple[list[AccessKey], list[Role]]:
+        return await self.keys(user), [role for role in await self.roles() if user in role.trusted]
+
+    async def _take_back(self, user: str, keys: Sequence[AccessKey], roles: Sequence[Role]) -> None:
+        """These very keys and trusts, as far as they are still there."""
+        for key in keys:
+            with suppress(NotFound):
+                await self.delete_key(key.id)
+        for role in roles:
+            with suppress(NotFound):
+                await self._edit(Role, role.name, partial(_without_trust, user=user, as_in=role))
 
     async def attach(self, user: str, policy: str) -> None:
         await self._check_policies(policy)
@@ -189,14 +203,7 @@ class Identities:
         await self._edit(Role, role, edit)
 
     async def distrust(self, role: str, user: str) -> None:
-        def edit(found: Role) -> Role:
-            if user not in found.trusted:
-                raise NotFound(f"role {role!r} does not trust user {user!r}")
-            left = tuple(name for name in found.trusted if name != user)
-            ids = tuple((name, id) for name, id in found.trust_ids if name != user)
-            return msgspec.structs.replace(found, trusted=left, trust_ids=ids)
-
-        await self._edit(Role, role, edit)
+        await self._edit(Role, role, lambda found: _without_trust(found, user, found))
 
     async def attach_to_role(self, role: str, policy: str) -> None:
         await self._check_policies(policy)
@@ -328,6 +335,16 @@ def _without_policy(found: H, policy: str) -> H:
     if policy not in found.policies:
         raise NotFound(f"policy {policy!r} is not attached to {_KIND[type(found)]} {found.name!r}")
     return msgspec.structs.replace(found, policies=tuple(name for name in found.policies if name != policy))
+
+
+def _without_trust(found: Role, user: str, as_in: Role) -> Role:
+    """NotFound also where it is another trust than that of `as_in`."""
+    is_same = found.id == as_in.id and dict(found.trust_ids).get(user) == dict(as_in.trust_ids).get(user)
+    if user not in found.trusted or not is_same:
+        raise NotFound(f"role {found.name!r} does not trust user {user!r}")
+    left = tuple(name for name in found.trusted if name != user)
+    ids = tuple((name, id) for name, id in found.trust_ids if name != user)
+    return msgspec.structs.replace(found, trusted=left, trust_ids=ids)
 
 
 def _missing(kind: type, name: str) -> NotFound:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 import pytest
 
@@ -81,5 +82,59 @@ def test_a_role_of_the_same_name_is_another_one() -> None:
         await store.delete_role("r")
         assert (await store.create_role("r")).id != first.id
         assert await store.find_role("none") is None and await store.find_role("no name/") is None
+
+    over(job)
+
+
+def before_next(store: Identities, step: str, meanwhile: Callable[[], Awaitable[None]]) -> None:
+    """Another operator does that just before this step is next taken."""
+
+    async def late(*arguments: Any) -> Any:
+        delattr(store, step)
+        await meanwhile()
+        return await getattr(store, step)(*arguments)
+
+    setattr(store, step, late)
+
+
+async def give_while_bob_is_deleted(store: Identities) -> None:
+    """A key and a trust, each written after he was seen and has gone."""
+    await store.create_role("r", ("ann",))
+
+    async def trust() -> None:
+        before_next(store, "_edit", lambda: store.delete_user("bob"))
+        await store.trust("r", "bob")
+
+    before_next(store, "_create", trust)
+    await store.create_key("bob")
+    assert len(await store.keys("bob")) == 1 and (await store.role("r")).trusted == ("ann", "bob")
+
+
+def test_a_user_inherits_nothing_from_a_former_one_of_that_name() -> None:
+    async def job(store: Identities) -> None:
+        of_ann, _ = await store.create_key("ann")
+        await give_while_bob_is_deleted(store)
+        await store.create_user("bob")
+        assert await store.keys() == [of_ann] and (await store.role("r")).trusted == ("ann",)
+
+    over(job)
+
+
+@pytest.mark.parametrize("step", ["_given_to", "_read", "_take_back"])
+def test_who_is_second_to_make_a_user_takes_nothing_from_him(step: str) -> None:
+    async def job(store: Identities) -> None:
+        await give_while_bob_is_deleted(store)
+        (old,) = await store.keys()
+
+        async def first() -> None:
+            await store.create_user("bob")
+            await store.create_key("bob")
+            await store.trust("r", "bob")
+
+        before_next(store, step, first)
+        with pytest.raises(Conflict):
+            await store.create_user("bob")
+        (new,) = await store.keys()
+        assert new != old and (await store.role("r")).trusted == ("ann", "bob")
 
     over(job)
