@@ -16,7 +16,7 @@ _COPY_RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})", re.ASCII)
 
 
 class Slice(NamedTuple):
-    """`length` > 0 bytes from `offset`, except for part 1 of an empty object."""
+    """`length` > 0 bytes from `offset`, except for a last part that is empty, or an empty object."""
 
     offset: int
     length: int

@@ -60,6 +60,14 @@ def test_each_part_can_be_read_by_number(s3: Any, bucket: str) -> None:
     assert straddling["Body"].read() == FIRST[-5:] + LAST[:5]
 
 
+def test_an_empty_last_part_is_read_as_nothing_at_the_end(s3: Any, bucket: str) -> None:
+    where = begin(s3, bucket)
+    s3.complete_multipart_upload(**where, MultipartUpload={"Parts": upload_parts(s3, where, {1: FIRST, 2: b""})})
+    got = s3.get_object(Bucket=bucket, Key="k", PartNumber=2)
+    assert (status_of(got), got["PartsCount"], got["Body"].read()) == (206, 2, b"")
+    assert got["ContentRange"] == f"bytes {MIN}-{MIN - 1}/{MIN}"
+
+
 def test_completing_twice_gives_the_same_answer(s3: Any, bucket: str) -> None:
     where = begin(s3, bucket)
     parts = upload_parts(s3, where, {1: LAST})
