@@ -172,7 +172,9 @@ class Gateway:
         assert looking is not None
         if self.draining or looking.task.cancelled():
             return None
-        if (missing := looking.task.exception()) is not None:
+        if self.engine.peek_bucket(looking.bucket.name) is not looking.bucket:
+            answer = None  # it was read anew, and its policy with it; it may even be another of that name
+        elif (missing := looking.task.exception()) is not None:
             answer = self._ready.of_missing(begun.asked, peer, looking.bucket, missing)
         else:
             answer = self._ready.of(begun.asked, looking.bucket, looking.task.result())
@@ -315,7 +317,7 @@ class Gateway:
             if looking is None:
                 await access.check_operation(operation)
             else:
-                access.was_checked(looking.bucket, looking.result)
+                access.was_checked(operation, looking.bucket, looking.result)
             call = Call(
                 self.engine,
                 self.settings,

@@ -229,8 +229,7 @@ class ReadyAnswers:
 
     def of_missing(self, asked: Reading, peer: Client, bucket: BucketInfo, missing: BaseException) -> Answer | None:
         """As `of`, where `head_object` has raised."""
-        is_same = self._engine.peek_bucket(bucket.name) is bucket  # it was read anew, and its policy with it
-        if type(missing) is not NoSuchKey or not is_same or not self._leaves.to_know(asked, peer, bucket):
+        if type(missing) is not NoSuchKey or not self._leaves.to_know(asked, peer, bucket):
             return None
         return _refusal(asked, bucket, from_model(missing))
 

@@ -6,6 +6,7 @@ and none denies; whoever does not sign, what the policy of the bucket allows to 
 allows or denies the ACL of the bucket or object may grant, where ACLs count.
 A session may do what its role, or its user, may; if it was given a policy of its own, only what that allows as well,
 and what the policy of the bucket allows to that very session.
+What a bucket allows may be as old as the gateway's memory of it, but is never that of an earlier bucket of its name.
 What policies ask is collected only if there is a policy to ask, and tags of an object only if one asks for them.
 """
 
@@ -27,6 +28,7 @@ from objstore.engine.types import BucketInfo, ObjectInfo
 from objstore.model import bucketconfig
 from objstore.model.errors import NoSuchBucket, NotFound
 from objstore.model.identity import BucketAcl, BucketPolicy, PublicAccessBlock
+from objstore.model.ids import BucketId
 
 # A root that locked itself out could not undo it otherwise.
 _OF_ROOT = frozenset(("s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"))
@@ -70,7 +72,8 @@ class Access:
         self.bucket: BucketInfo | None = None  # that was looked at last, as of the check of this request
         self._seen: dict[_Name, str] = {}  # whose ACL allows what no policy does, with which grant
         self._looked: dict[_Name, ObjectInfo | NotFound] = {}  # what was decided on
-        self._looking: Callable[[], Awaitable[ObjectInfo]] | None = None
+        self._looking: tuple[Operation, BucketInfo, Callable[[], Awaitable[ObjectInfo]]] | None = None
+        self._ids: dict[str, BucketId] = {}  # of buckets that were read anew for this request
 
     async def check_operation(self, operation: Operation) -> None:
         """Before the handler. S3Error AccessDenied."""
@@ -98,9 +101,11 @@ class Access:
         own = (*self.caller.policies, *self.caller.limits)
         return (of_bucket is not None and of_bucket.asks_of_body) or any(policy.asks_of_body for _, policy in own)
 
-    def was_checked(self, bucket: BucketInfo, looking: Callable[[], Awaitable[ObjectInfo]]) -> None:
+    def was_checked(
+        self, operation: Operation, bucket: BucketInfo, looking: Callable[[], Awaitable[ObjectInfo]]
+    ) -> None:
         """In place of `check_operation`: `gateway.leave` has allowed it, and its object is being looked up."""
-        self.bucket, self._looking = bucket, looking
+        self.bucket, self._looking = bucket, (operation, bucket, looking)
 
     async def may_know(self, operation: Operation) -> None:
         """That an object is not there is told only to those who may list the bucket. S3Error AccessDenied."""
@@ -138,13 +143,25 @@ class Access:
 
     async def decide(self, need: Need, tags: Mapping[str, str] | None = None) -> tuple[Decision, str]:
         of_bucket, block = await self._bucket_policy(need)
-        caller = self.caller
+        caller, bucket = self.caller, self.bucket
         if caller.is_root and (of_bucket is None or need.action in _OF_ROOT):
             return _ROOT_MAY, ""
         context = await self._context_of(need, tags, of_bucket)
         request = Request(need.action, need.resource, caller.principal, context)
         decision, why = by_policies(caller, request, of_bucket, block)
-        return decision if decision is not None else await self._by_acl(need), why
+        own = decision if of_bucket is None else by_policies(caller, request, None, block)[0]
+        decision = decision if decision is not None else await self._by_acl(need)
+        if decision.allowed and not (own is not None and own.allowed):
+            assert bucket is not None, "it has allowed this"
+            if not await self._has_its_name(bucket):
+                return await self.decide(need, tags)
+        return decision, why
+
+    async def _has_its_name(self, bucket: BucketInfo) -> bool:
+        """Still: the engine would work on its successor. NoSuchBucket."""
+        if self._ids.get(bucket.name) != bucket.id:
+            self._ids[bucket.name] = (await self._engine.get_bucket(bucket.name)).id
+        return self._ids[bucket.name] == bucket.id
 
     async def _by_acl(self, need: Need) -> Decision:
         """What the ACL of the bucket or of the object grants to everybody, or to whoever signs."""
@@ -172,9 +189,16 @@ class Access:
     async def look_up(self, bucket: str, key: str, version_id: str | None) -> ObjectInfo:
         """The object; where its ACL, its tags or its absence let this request pass, as it was then: what has come
         in its place since may be for others."""
+        if self._looking is not None:
+            (operation, allowing, looking), self._looking = self._looking, None
+            found = await looking()
+            if self._engine.peek_bucket(bucket) is not allowing:
+                await self.check_operation(operation)
+            if self.bucket is not None and self.bucket.id == allowing.id and not self._looked:  # no id comes back
+                return found
         if self._looked and (bucket, key, version_id) in self._looked:
             return await self._decided_on(bucket, key, version_id)
-        return await (self._looking() if self._looking else self._engine.head_object(bucket, key, version_id))
+        return await self._engine.head_object(bucket, key, version_id)
 
     async def _decided_on(self, bucket: str, key: str, version_id: str | None) -> ObjectInfo:
         """One look for the whole request. NotFound."""

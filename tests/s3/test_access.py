@@ -8,6 +8,7 @@ import http.client
 import json
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
@@ -389,3 +390,44 @@ def test_nobody_may_choose_the_headers_of_a_public_object(world: World) -> None:
     assert status == 400 and b"anonymous GET" in body
     signed = world.root.get_object(Bucket="mine", Key="a/x", ResponseContentType="text/html")
     assert signed["ContentType"] == "text/html"
+
+
+@pytest.mark.parametrize(
+    ("by", "method", "path", "more"),
+    [
+        ("policy", "GET", "/again/k", {}),
+        ("policy", "HEAD", "/again/k", {}),
+        ("policy", "GET", "/again/k", {"Upgrade": "none"}),  # which is not plain
+        *((by, *request, {}) for by in ("policy", "acl") for request in (("GET", "/again"), ("PUT", "/again/k"))),
+        ("policy", "DELETE", "/again/k", {}),
+    ],
+)
+@pytest.mark.parametrize("who", ["stranger", "user"])
+def test_what_a_deleted_bucket_allowed_does_not_hold_for_a_new_one_of_its_name(
+    world: World, who: str, by: str, method: str, path: str, more: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("objstore.engine.buckets.CACHE_S", 1000.0)
+    world.run(world.identities.create_user("ann"))
+    key, secret = world.run(world.identities.create_key("ann"))
+    if by == "acl":
+        world.root.create_bucket(Bucket="again", ObjectOwnership="ObjectWriter", ACL="public-read-write")
+    else:
+        world.root.create_bucket(Bucket="again")
+        public = allow("s3:*", [ARN + "again", ARN + "again/*"], Principal="*")
+        world.root.put_bucket_policy(Bucket="again", Policy=policy(public))
+    assert world.anonymous("GET", "/again")[0] == 200
+    other = MemoryEngine()
+    monkeypatch.setattr(other.registers, "values", world.engine.registers.values)
+    with local_gateway(other) as gateway:
+        root = world._replace(url=gateway.url).client(ACCESS_KEY, SECRET_KEY)
+        root.delete_bucket(Bucket="again")
+        root.create_bucket(Bucket="again")
+        root.put_object(Bucket="again", Key="k", Body=b"secret")
+        if who == "user":
+            with Wire.to(world.url, key.id, secret) as wire:
+                assert wire.request(method, path, **more).status == 403
+        else:
+            with closing(http.client.HTTPConnection(urlsplit(world.url).netloc, timeout=10)) as connection:
+                connection.request(method, path, headers=more)
+                assert connection.getresponse().status == 403
+        assert root.get_object(Bucket="again", Key="k")["Body"].read() == b"secret"
