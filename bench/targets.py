@@ -118,7 +118,7 @@ def lists(arguments: argparse.Namespace) -> Reached:
     counts = (arguments.keys, min(arguments.keys, FEW_KEYS))
     with objstore() as server:
         found = _rounds(server, [_phase(arguments, "list", KIB, 16, count) for count in counts], arguments.rounds)
-    many, few = (median(one.keys / one.seconds for one in rounds) for rounds in found)
+    many, few = (median(one.keys_per_s for one in rounds) for rounds in found)
     return {"list": many, "list many": many / few}
 
 

@@ -21,6 +21,7 @@ OPERATIONS = (
 )  # fmt: skip
 WRITES = ("put", "multipart")  # which need no objects, and leave theirs to later phases
 READS = ("get", "degraded", "repair")  # whose load are GETs of whole objects
+DELETES = ("delete", "mixed")  # in which each process keeps to its own objects, and leaves gaps
 
 
 class Endpoint(msgspec.Struct, frozen=True):
@@ -83,7 +84,7 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True, tag=True):
-    """Of one process, every TICK_S: what was done since the last."""
+    """Of one process, every TICK_S and at its end: what was done since the last."""
 
     at_s: float  # since its job began
     ops: int
@@ -175,6 +176,10 @@ class Measured(msgspec.Struct, frozen=True):
     @property
     def bytes_per_s(self) -> float:
         return self.bytes / self.seconds if self.seconds else 0.0
+
+    @property
+    def keys_per_s(self) -> float:
+        return self.keys / self.seconds if self.seconds else 0.0
 
 
 class Result(msgspec.Struct, frozen=True):

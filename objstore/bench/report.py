@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from operator import attrgetter
 from statistics import median
 from types import MappingProxyType
 
@@ -11,6 +12,7 @@ from objstore.bench import plot
 from objstore.bench.model import Measured, Phase, Result
 
 OVERDUE_MIN = 2  # so many may be due in the last instant
+REPAIR_S_MIN = 5.0
 STOLEN = 0.05  # more is worth a word
 CLIENT_BUSY = 0.85  # of a core and process: from here on the load itself may be the limit
 # What bounds large objects.
@@ -70,39 +72,56 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
                 f"{milliseconds(one.latency.p50)} during; p99 {milliseconds(one.before.p99)} before, "
                 f"{milliseconds(one.latency.p99)} during: {one.latency.p99 / one.before.p99:.2f} x"
             )
-    elif rates := sorted(second.ops for second in one.series if second.at_s + 1 <= round(one.seconds, 1)):
+    elif rates := sorted(second.ops for second in one.series):
         found.append(f"seconds: fastest {rates[-1]:,} op/s, median {median(rates):,.0f}, slowest {rates[0]:,}")
     if one.phase.operation == "degraded":
         found.append('what a gateway has in its cache needs no node, unless [gateway] cache = "off"')
     found += [f"with {header}" for header in one.phase.headers]
     if one.keys:
-        found.append(f"{one.keys / one.seconds:,.0f} keys/s")
+        found.append(f"{one.keys_per_s:,.0f} keys/s")
     if one.verified:
         found.append(f"verified by digest: {one.verified:,} reads, {one.mismatches:,} mismatches")
     elif one.mismatches:
         found.append(f"{one.mismatches:,} mismatches: answers of another length or kind than was asked for")
-    if one.overdue > max(OVERDUE_MIN, one.ops // 1000):
-        found.append(f"{one.overdue:,} operations were due and never began: their waiting is in no percentile")
     limit = _LIMITS.get(one.phase.operation, "")
     if one.phase.size >= 1 << 20 and one.bytes and one.seconds and limits.get(limit):
         found.append(f"{one.bytes_per_s / 1e6:,.0f} MB/s = {one.bytes_per_s / 1e6 / limits[limit]:.2f} x {limit[:-5]}")
-    busy = one.client_cpu_s / (one.seconds * one.processes) if one.seconds and one.processes else 0.0
     if one.ops and one.phase.operation != "repair":
-        cost = one.client_cpu_s / one.ops * 1e6
-        text = f"the load used {busy:.0%} of a core per process, {cost:,.0f} µs per operation"
+        text = f"the load used {_busy(one):.0%} of a core per process, {_load_us(one):,.0f} µs per operation"
         if one.server_cpu_s:
             text += f", {one.client_cpu_s / one.server_cpu_s:.0%} of the server's"
-        found.append(text + ("; it may be the limit: more --processes" if busy > CLIENT_BUSY else ""))
-    if one.stolen > STOLEN:
-        found.append(
-            f"the host gave {one.stolen:.0%} of this machine's cores to others: measure again when it is quiet"
-        )
+        found.append(text)
     if one.server_rss_bytes:
         found.append(f"the server holds {one.server_rss_bytes / (1 << 20):,.0f} MiB")
     found += [f"{count:,} x {what}" for what, count in sorted(one.errors.items())]
     found += [f"at {mark.at_s:.1f} s: {mark.text}" for mark in one.marks]
-    found += ["ended early"] if one.early else []
-    return [f"{name}: {text}" for text in found]
+    return [f"{name}: {text}" for text in (*found, *_doubts(one))]
+
+
+def _doubts(one: Measured) -> Iterator[str]:
+    """Why its figures may say less of the server than they seem to."""
+    operation = one.phase.operation
+    if one.overdue > max(OVERDUE_MIN, one.ops // 1000):
+        yield f"{one.overdue:,} operations were due and never began: their waiting is in no percentile"
+    if operation != "repair" and _busy(one) > CLIENT_BUSY:
+        yield "the load may be the limit: more --processes"
+    if one.stolen > STOLEN:
+        yield f"the host gave {one.stolen:.0%} of this machine's cores to others: measure again when it is quiet"
+    if one.early:
+        yield "ended early"
+    elif operation == "repair" and 0 < one.seconds < REPAIR_S_MIN:
+        yield "a cluster times its repair to half a second, so this one was too short to tell a speed: more --objects"
+    elif operation == "delete" and one.seconds < one.phase.seconds / 2:
+        yield f"its {one.ops:,} objects were gone after {one.seconds:.2f} s: more --objects"
+
+
+def _busy(one: Measured) -> float:
+    """Of a core, for each process of the load."""
+    return one.client_cpu_s / (one.seconds * one.processes) if one.seconds and one.processes else 0.0
+
+
+def _load_us(one: Measured) -> float:
+    return one.client_cpu_s / one.ops * 1e6
 
 
 def whole(result: Result, *, plots: bool = False) -> list[str]:
@@ -127,10 +146,13 @@ def plotted(one: Measured) -> list[str]:
 
 
 def throughput(one: Measured) -> tuple[list[tuple[float, float]], str]:
-    """(second, figure) in the middle of each second, and what is counted: bytes where they are many."""
+    """(second, figure) in the middle of each second, and what is counted: bytes where they are many. Of what took
+    less than a second, its mean."""
     moved = one.bytes > 0 and one.phase.size >= 1 << 20
     scale = 1 << 20 if moved else 1
     curve = [(second.at_s + 0.5, (second.bytes if moved else second.ops) / scale) for second in one.series]
+    if not curve and one.ops:
+        curve = [(one.seconds / 2, (one.bytes_per_s if moved else one.ops_per_s) / scale)]
     return curve, "MiB/s" if moved else "op/s"
 
 
@@ -162,37 +184,52 @@ def _per_s(operations: float) -> str:
 
 
 def compared(first: Sequence[Measured], second: Sequence[Measured]) -> list[str]:
-    """Rounds of the same phases, first[i] measured beside second[i], if it was. A/B is the median of the ratios of the
-    rounds; the spread is from the least to the greatest of them."""
+    """Rounds of the same phases, first[i] measured beside second[i], if it was, and both to their end. A/B is the
+    median of the ratios of the rounds; the spread is from the least to the greatest of them."""
     rows: list[tuple[str, ...]] = [_RATIOS]
-    for phase in dict.fromkeys(_kind(one.phase) for one in first):
-        pairs = [
-            (a, b) for a, b in zip(first, second, strict=False) if _kind(a.phase) == phase and a.ops and b.ops
-        ]  # fmt: skip
+    said: list[str] = []
+    for kind in dict.fromkeys(_kind(one.phase) for one in first):
+        pairs = [pair for pair in zip(first, second, strict=False) if all(_counts(one, kind) for one in pair)]
+        name = kind[0], size_text(kind[1]), str(kind[2]), str(len(pairs))
         if not pairs:
-            rows.append((phase[0], size_text(phase[1]), str(phase[2]), "0", *["-"] * 8))
+            rows.append((*name, *["-"] * 8))
             continue
-        ratios = sorted(a.ops_per_s / b.ops_per_s for a, b in pairs)
-        of_a, of_b = [a for a, _ in pairs], [b for _, b in pairs]
+        sides = [a for a, _ in pairs], [b for _, b in pairs]
+        rate: Callable[[Measured], float] = attrgetter("ops_per_s")
+        if all(a.keys and b.keys for a, b in pairs):  # who has written more has fuller pages
+            rate = attrgetter("keys_per_s")
+            of_a, of_b = (median(one.keys / one.ops for one in side) for side in sides)
+            said.append(f"{title(pairs[0][0].phase)}: rates are of keys; a page had {of_a:,.0f} in A, {of_b:,.0f} in B")
+        ratios = sorted(rate(a) / rate(b) for a, b in pairs)
         rows.append(
             (
-                phase[0], size_text(phase[1]), str(phase[2]), str(len(pairs)),
-                _per_s(median(one.ops_per_s for one in of_a)), _per_s(median(one.ops_per_s for one in of_b)),
+                *name, *(_per_s(median(map(rate, side))) for side in sides),
                 f"{median(ratios):.2f}", f"{ratios[0]:.2f}-{ratios[-1]:.2f}",
-                milliseconds(median(one.latency.p99 for one in of_a)),
-                milliseconds(median(one.latency.p99 for one in of_b)),
-                _cpu(of_a), _cpu(of_b),
+                *(milliseconds(median(one.latency.p99 for one in side)) for side in sides), *map(_cpu, sides),
             )
         )  # fmt: skip
-    return aligned(rows) + _wrong("A", first) + _wrong("B", second)
+    return aligned(rows) + said + _of_side("A", first) + _of_side("B", second)
 
 
-def _wrong(side: str, measured: Sequence[Measured]) -> list[str]:
-    """Errors and mismatches: a server that answers wrongly may be quick at it."""
-    counts: Counter[tuple[str, str]] = Counter()
-    for one in measured:
-        counts.update({(title(one.phase), what): n for what, n in (one.errors | {"mismatch": one.mismatches}).items()})
-    return [f"{side}, {phase}: {count:,} x {what}" for (phase, what), count in counts.items() if count]
+def _counts(one: Measured, kind: tuple[str, int, int]) -> bool:
+    return _kind(one.phase) == kind and one.ops > 0 and not one.early
+
+
+def _of_side(side: str, measured: Sequence[Measured]) -> list[str]:
+    """What the load took, and why a figure may mislead: a server that answers wrongly may be quick at it."""
+    found: list[str] = []
+    if costs := [_load_us(one) for one in measured if one.ops]:
+        text = f"up to {max(map(_busy, measured)):.0%} of a core per process, at most {max(costs):,.0f} µs"
+        found.append(f"{side}: the load used {text} per operation")
+    for name in dict.fromkeys(title(one.phase) for one in measured):
+        rounds = [one for one in measured if title(one.phase) == name]
+        counts: Counter[str] = Counter()
+        for one in rounds:
+            counts.update(one.errors | {"mismatch": one.mismatches, "retried": one.retried})
+        texts = [f"{count:,} x {what}" for what, count in counts.items() if count]
+        texts += [f"round {number}: {text}" for number, one in enumerate(rounds, 1) for text in _doubts(one)]
+        found += [f"{side}, {name}: {text}" for text in texts]
+    return found
 
 
 def _kind(phase: Phase) -> tuple[str, int, int]:

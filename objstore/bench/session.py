@@ -13,6 +13,7 @@ import html
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -22,9 +23,9 @@ import msgspec
 from objstore.bench.connection import Answer, Connection, open_connection
 from objstore.bench.histogram import Histogram
 from objstore.bench.limits import Steal
-from objstore.bench.model import WRITES, Done, Endpoint, Job, Mark, Measured, Phase, Quantiles, Second, Tick
+from objstore.bench.model import DELETES, WRITES, Done, Endpoint, Job, Mark, Measured, Phase, Quantiles, Second, Tick
 from objstore.bench.multipart import texts_of
-from objstore.bench.processes import BEGIN_AFTER_S, Meter, Workers
+from objstore.bench.processes import BEGIN_AFTER_S, Meter, Told, Workers
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
 
 PREFIX = "objstore-bench-"
@@ -73,6 +74,7 @@ class Session:
         self._seed = secrets.randbits(48)
         self._connection: Connection | None = None
         self._written: dict[int, list[int]] = {}  # by size, then by process
+        self._has_gaps = False  # among its objects, which readers would not know
 
     async def __aenter__(self) -> Session:
         answer = await self._ask("PUT", "", body=_located(self.endpoint.region))
@@ -85,6 +87,8 @@ class Session:
         try:
             if self._removes:
                 await asyncio.shield(self._remove())
+        except Unavailable as error:
+            raise Unavailable(f"the bucket {self.bucket} is left: {error}") from None
         finally:
             self._hang_up()
 
@@ -102,8 +106,7 @@ class Session:
         self._workers.end_early()
 
     async def measure(self, phase: Phase, progress: Progress, happenings: Sequence[Happening] = ()) -> Measured:
-        if phase.operation not in WRITES:
-            await self.fill(phase, progress)
+        await (self._close_gaps() if phase.operation in WRITES else self.fill(phase, progress))
         if phase.operation == "delete":  # each object once
             phase = msgspec.structs.replace(phase, warmup_s=0.0)
         warm = await self._warm_up(phase, progress) if phase.warmup_s and not self.is_over else []
@@ -126,9 +129,9 @@ class Session:
             waiting.cancel()
             looking.cancel()
         await asyncio.gather(waiting, looking, return_exceptions=True)
-        if phase.operation in ("delete", "mixed"):
-            self._written.clear()
-            await self._remove_objects()  # what is left has gaps that readers would not know
+        self._has_gaps = phase.operation in DELETES
+        with suppress(Unavailable):  # the gateway may have been killed: then before the next phase
+            await self._close_gaps()
         found = summary(phase, done, series.seconds, marks, meter)
         errors = found.errors | {f"{what} (in the warm-up)": count for what, count in _errors(warm).items()}
         return msgspec.structs.replace(found, errors=errors, early=self.is_over, stolen=stolen)
@@ -141,9 +144,11 @@ class Session:
     async def fill(self, phase: Phase, progress: Progress) -> None:
         """Writes what a phase needs and nobody has written. What fails is tried again; Unavailable once errors have
         come for FILL_PATIENCE_S, and no object was stored meanwhile."""
-        have = sum(self._written.get(phase.size, []))
+        await self._close_gaps()
+        processes = phase.connections if phase.operation in DELETES or phase.once else self._processes  # that count
+        have = sum(self._written.get(phase.size, [])[:processes])
         wanted = phase.prepared or max(FILL_OBJECTS[0], min(FILL_OBJECTS[1], FILL_BYTES // max(1, phase.size)))
-        if have >= wanted or (have and phase.operation == "delete"):
+        if have >= wanted or self.is_over:
             return
         fill = msgspec.structs.replace(
             phase, operation="put", connections=max(phase.connections, FILL_CONNECTIONS), seconds=FILL_S, warmup_s=0.0,
@@ -162,12 +167,19 @@ class Session:
                     is_given_up = True
                     self.end_phase()
 
-        done = await self._run(fill, told)
+        done = await self._run(fill, told, most=processes)
         if is_given_up:
             raise Unavailable(f"{self.endpoint.name} does not take the objects to read: {_errors(done)}")
 
-    async def _run(self, phase: Phase, told: Callable[[int, Tick], None], *, resumes: bool = False) -> list[Done]:
-        count = min(self._processes, phase.connections, phase.objects or phase.connections)  # a share of 0 is no bound
+    async def _close_gaps(self) -> None:
+        if self._has_gaps and not self.is_over:
+            self._written.clear()
+            await self._remove_objects()
+            self._has_gaps = False
+
+    async def _run(self, phase: Phase, told: Told, *, most: int = 0, resumes: bool = False) -> list[Done]:
+        """`most`: processes, if not all."""
+        count = min(filter(None, (self._processes, most, phase.connections, phase.objects)))  # a share of 0 is no bound
         written = self._written.get(phase.size, [])
         jobs = [
             Job(
@@ -229,7 +241,7 @@ class Session:
                 return
             repeats = repeats + 1 if keys == deleted else 0
             if repeats > len(PAUSES_S):
-                raise Unavailable(f"objects of the bucket {self.bucket} are left: {keys[0]} is listed though deleted")
+                raise Unavailable(f"in {self.endpoint.name}, {keys[0]} is listed though deleted")
             if repeats:  # lists of some servers lag
                 await asyncio.sleep(PAUSES_S[repeats - 1])
             named = "".join(f"<Object><Key>{html.escape(key)}</Key></Object>" for key in keys)
@@ -237,7 +249,7 @@ class Session:
             digest = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest())
             answer = await self._ask("POST", "", (("delete", ""),), body, b"Content-MD5: " + digest + b"\r\n")
             if answer.status != 200 or b"<Error>" in answer.body:
-                raise Unavailable(f"objects of the bucket {self.bucket} are left: {_problem(answer)}")
+                raise Unavailable(f"{self.endpoint.name} does not delete objects: {_problem(answer)}")
 
     async def _abort_uploads(self) -> None:
         """Those that failed or were cut off: some servers keep a bucket for them, others their parts without it."""
@@ -256,7 +268,7 @@ class Session:
         await self._remove_objects()
         answer = await self._ask("DELETE", "")
         if answer.status not in (204, 200, 404):
-            raise Unavailable(f"the bucket {self.bucket} is left: {_problem(answer)}")
+            raise Unavailable(f"{self.endpoint.name} does not delete it: {_problem(answer)}")
 
 
 class Series:
@@ -265,10 +277,12 @@ class Series:
     def __init__(self, phase: Phase, progress: Progress) -> None:
         self._phase, self._progress = phase, progress
         self._found: dict[int, list[int]] = {}
+        self._last_s = 0.0
 
     def add(self, process: int, tick: Tick) -> None:
         del process
         self._progress(self._phase, tick.at_s, tick)
+        self._last_s = max(self._last_s, tick.at_s)
         if tick.at_s > 0:
             second = self._found.setdefault(max(0, int(tick.at_s - 1e-3)), [0, 0, 0])
             for place, count in enumerate((tick.ops, tick.bytes, tick.errors)):
@@ -276,7 +290,7 @@ class Series:
 
     @property
     def seconds(self) -> list[Second]:
-        return self.until(int(self._phase.seconds))  # a part of a second would look like a slow one
+        return self.until(int(min(self._phase.seconds, self._last_s)))  # a part of a second would look like a slow one
 
     def until(self, last: int) -> list[Second]:
         return [Second(float(at), *counts) for at, counts in sorted(self._found.items()) if at < last]

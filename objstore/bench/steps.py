@@ -69,8 +69,8 @@ class Steps:
 
     @property
     def written(self) -> int:
-        """Objects of this process that exist."""
-        return self._next
+        """Objects of this process that exist, up to the first whose write has failed."""
+        return min(self._again, default=self._next)
 
     def forget_counts(self) -> None:
         """Of what was done before the measured time. What was verified stays: wrong bytes are wrong at any time."""
@@ -120,8 +120,9 @@ class Steps:
         if request.operation in WRITES or request.operation == "replace":
             return request.size
         if request.operation in _LISTED:
-            self.keys += answer.body.count(_LISTED[request.operation])
-            self.mismatches += answer.body.find(b"ListBucketResult", 0, ROOT_BYTES) < 0
+            self.keys += (count := answer.body.count(_LISTED[request.operation]))
+            is_enough = count or (request.operation == "list" and request.key == self._key_at(self._objects - 1))
+            self.mismatches += not is_enough or answer.body.find(b"ListBucketResult", 0, ROOT_BYTES) < 0
             return 0
         span = request.span
         if request.hashed is not None:
@@ -138,11 +139,13 @@ class Steps:
 
     # --- one operation ---
 
-    def _of_any(self, place: int) -> Request:
+    def _key_at(self, place: int) -> str:
         """`place`: among the objects of all processes."""
         process = bisect.bisect_right(self._uppers, place)
-        key = key_of(process, place - (self._uppers[process - 1] if process else 0))
-        found = self._request(self._operation, -1, key)
+        return key_of(process, place - (self._uppers[process - 1] if process else 0))
+
+    def _of_any(self, place: int) -> Request:
+        found = self._request(self._operation, -1, self._key_at(place))
         if found.operation in ("get", "head") and found.hashed is None and len(self._same) < REMEMBERED:
             self._same[place] = found
         return found

@@ -110,9 +110,7 @@ class Load:
                 if descriptor in self._lines:
                     self._event(self._lines[descriptor], events)
         seconds = time.monotonic() - began
-        if time.monotonic() >= tick_at:
-            self._tick(tick * TICK_S)
-        self._fold()
+        self._tick(min(tick * TICK_S, time.monotonic() - self.job.begin_s))
         for line in lines:
             self._hang_up(line)
         self._poller.close()
@@ -172,6 +170,7 @@ class Load:
     def _give_up(self, now: float) -> None:
         for line in list(self._lines.values()):
             if line.request is not None and line.connection is not None and now >= line.connection.began + TIMEOUT_S:
+                line.again |= now >= self._end  # nobody waits for a second one
                 self._failed(line, "TimeoutError")
 
     # --- one line ---

@@ -28,7 +28,7 @@ import msgspec
 
 from objstore.bench import limits, picture, report
 from objstore.bench.model import OPERATIONS, Endpoint, Measured, Phase, Result, decode_result, encode_result
-from objstore.bench.processes import Workers, matching
+from objstore.bench.processes import Broken, Workers, matching
 from objstore.bench.rebuild import measure_repair
 from objstore.bench.session import Ended, Happening, Progress, Session
 from objstore.cli.benchcluster import OwnCluster
@@ -119,6 +119,9 @@ def _add_load_flags(part: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     if arguments.picture is not None:
         picture.check(arguments.picture)
+    for path in filter(None, (arguments.picture, getattr(arguments, "output", None))):
+        if path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK):
+            raise InvalidRequest(f"{path} cannot be written: name a file in a folder that is there, and yours")
     match arguments.what:
         case "run" | "compare":
             try:
@@ -136,7 +139,7 @@ async def _run(arguments: argparse.Namespace) -> int:
     limits = _limits(place, phases)
     measured: list[Measured] = []
     line = LiveLine()
-    failure: Unavailable | None = None
+    failure: Unavailable | Broken | None = None
     async with Workers(arguments.processes) as workers:
         session = Session(place.endpoint, workers, arguments.processes, place.pids)
         try:
@@ -145,7 +148,7 @@ async def _run(arguments: argparse.Namespace) -> int:
                     for phase in phases:
                         measured.append(await measure_harmed(session, phase, line.show, place.cluster, kills))
                         line.end()
-        except Unavailable as error:  # what was measured is shown first
+        except (Unavailable, Broken) as error:  # what was measured is shown first
             if not measured:
                 raise
             failure = error
@@ -188,10 +191,12 @@ async def _compare(arguments: argparse.Namespace) -> int:
     ]  # fmt: skip
     if alone := [phase.operation for phase in phases if phase.operation in ("degraded", "repair")]:
         raise InvalidRequest(f"{alone[0]} is measured by `objstore bench run`, on one cluster")
+    if arguments.rounds < 1:
+        raise InvalidRequest("--rounds must be above 0")
     limits = _limits(places[0], phases)
     found: tuple[list[Measured], list[Measured]] = ([], [])
     line = LiveLine()
-    failure: Unavailable | None = None
+    failure: Unavailable | Broken | None = None
     async with Workers(arguments.processes) as workers:
         a, b = (Session(place.endpoint, workers, arguments.processes, place.pids) for place in places)
         try:
@@ -200,16 +205,15 @@ async def _compare(arguments: argparse.Namespace) -> int:
                     for phase, _, side in product(phases, range(arguments.rounds), (0, 1)):
                         found[side].append(await (a, b)[side].measure(phase, line.show))
                         line.end()
-        except Unavailable as error:  # what was measured is shown first
+        except (Unavailable, Broken) as error:  # what was measured is shown first
             if not all(found):
                 raise
             failure = error
-    print(f"A {places[0].endpoint.name}\nB {places[1].endpoint.name}\n")
-    print("\n".join(report.compared(*found)))
     results = [
         _result(place, list(measured), limits, partial=a.is_over or len(measured) < len(phases) * arguments.rounds)
         for place, measured in zip(places, found, strict=True)
     ]  # fmt: skip
+    print(_ratios(*results))
     if arguments.output is not None:
         arguments.output.write_bytes(b"".join(encode_result(one) + b"\n" for one in results))
     if arguments.picture is not None and all(found):
@@ -217,6 +221,10 @@ async def _compare(arguments: argparse.Namespace) -> int:
     if failure is not None:
         raise failure
     return _verdict([*found[0], *found[1]])
+
+
+def _ratios(a: Result, b: Result) -> str:
+    return "\n".join((f"A {a.endpoint}", f"B {b.endpoint}", "", *report.compared(a.measured, b.measured)))
 
 
 @contextlib.contextmanager
@@ -251,13 +259,19 @@ def _interruptible(*sessions: Session) -> Iterator[None]:
 
 
 def _report(arguments: argparse.Namespace) -> int:
-    results = []
+    results: list[Result] = []
+    texts: list[str] = []
     for path in arguments.files:
         try:
-            results += [decode_result(raw) for raw in path.read_bytes().splitlines() if raw.strip()]
+            found = [decode_result(raw) for raw in path.read_bytes().splitlines() if raw.strip()]
         except msgspec.MsgspecError as error:
             raise InvalidRequest(f"{path} is not the result of a bench: {error}") from None
-    print("\n\n".join("\n".join(report.whole(one, plots=arguments.plot)) for one in results))
+        if not any(one.measured for one in found):
+            raise InvalidRequest(f"{path} is not the result of a bench: nothing in it was measured")
+        results += found
+        texts += ["\n".join(report.whole(one, plots=arguments.plot)) for one in found]
+        texts += [_ratios(*found)] if len(found) == 2 else []  # as `compare` writes them
+    print("\n\n".join(texts))
     if arguments.picture is not None:
         picture.draw(results, arguments.picture)
     return 0
@@ -306,6 +320,8 @@ def _place(given: str | None, server: str | None) -> Place:
         by_pattern = partial(matching, re.compile(server).pattern) if server else None
     except re.error as error:
         raise InvalidRequest(f"--server {server!r} is no regular expression: {error}") from None
+    if by_pattern is not None and not by_pattern():
+        raise InvalidRequest(f"--server {server!r}: no process of this machine has that in its command line; see ps -e")
     if given is not None and ("://" in given or _WITH_KEYS.match(given)):
         try:
             where = urlsplit(given)

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 from urllib.parse import quote, urlsplit
@@ -103,6 +104,41 @@ def test_fewer_objects_than_processes_are_written_and_no_more(engine: MemoryEngi
     assert asyncio.run(run()) == [1, 4, 5, 5]
 
 
+def test_as_many_objects_are_deleted_as_were_asked_for_also_by_fewer_processes(url: str) -> None:
+    async def run() -> Measured:
+        async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
+            await session.measure(Phase("put", 10, 2, 60.0, 0.0, objects=4), lambda *_: None)
+            return await session.measure(Phase("delete", 10, 1, 60.0, 0.0, prepared=20), lambda *_: None)
+
+    found = asyncio.run(run())
+    assert found.ops == 20 and "20 objects were gone after" in "".join(notes(found))
+
+
+def test_a_phase_counts_though_what_it_has_left_can_be_removed_only_later(
+    engine: MemoryEngine, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As when the gateway was killed in it."""
+
+    async def run() -> list[Measured]:
+        async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
+            with monkeypatch.context() as meanwhile:
+                meanwhile.setattr(session, "_ask", AsyncMock(side_effect=Unavailable("gone")))
+                deletes = await session.measure(Phase("delete", 10, 1, 60.0, 0.0, prepared=4), lambda *_: None)
+            return [deletes, await session.measure(Phase("get", 10, 1, 0.1, 0.0, prepared=4), lambda *_: None)]
+
+    assert all(one.ops and not one.errors for one in asyncio.run(run()))
+
+
+def test_the_bucket_is_named_that_a_dead_server_keeps(engine: MemoryEngine) -> None:
+    async def run() -> None:
+        async with AsyncExitStack() as stack:
+            with local_gateway(engine) as gateway:
+                await stack.enter_async_context(Session(endpoint(gateway.url), Workers(0), 0))
+
+    with pytest.raises(Unavailable, match=r"bucket objstore-bench-\w+ is left: .* does not answer"):
+        asyncio.run(run())
+
+
 def test_objects_to_read_are_written_in_spite_of_some_errors_and_given_up_where_there_are_only_those(
     engine: MemoryEngine, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -146,7 +182,7 @@ def test_no_operation_is_counted_without_all_of_its_time(
     assert 0 < found.ops * found.latency.mean / 1000 <= found.seconds
 
 
-@pytest.mark.parametrize("warmup_s", [0.1, 60.0])
+@pytest.mark.parametrize("warmup_s", [0.0, 60.0])
 def test_wrong_bytes_are_seen_also_in_a_warm_up_that_is_ended(engine: MemoryEngine, url: str, warmup_s: float) -> None:
     async def run() -> Measured:
         phase = msgspec.structs.replace(PHASE, size=200_000)
@@ -164,11 +200,13 @@ def test_wrong_bytes_are_seen_also_in_a_warm_up_that_is_ended(engine: MemoryEngi
 
 def test_a_phase_that_is_ended_early_says_what_it_has_measured_and_nothing_follows(url: str) -> None:
     async def run() -> Measured:
-        phase = msgspec.structs.replace(PHASE, seconds=60.0)
+        phase = msgspec.structs.replace(PHASE, seconds=60.0, warmup_s=0.0)
         async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
             found = await session.measure(phase, lambda *_: session.end_early())
             with pytest.raises(Ended):
                 await session.measure(phase, lambda *_: None)
+            with pytest.raises(Ended):  # nor is anything written for it
+                await session.measure(Phase("get", 10, 1, 1.0, 0.0), Mock(side_effect=AssertionError))
         return found
 
     found = asyncio.run(run())
@@ -178,7 +216,7 @@ def test_a_phase_that_is_ended_early_says_what_it_has_measured_and_nothing_follo
 
 def test_a_phase_that_is_broken_off_leaves_no_load_behind(engine: MemoryEngine, url: str) -> None:
     async def run() -> None:
-        phase = msgspec.structs.replace(PHASE, seconds=60.0)
+        phase = msgspec.structs.replace(PHASE, seconds=60.0, warmup_s=0.0)
         async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
             task = asyncio.current_task()
             assert task is not None
@@ -280,8 +318,10 @@ def test_the_command(url: str, tmp_path, capsys: pytest.CaptureFixture[str]) -> 
     assert "0 mismatches" in shown and SECRET_KEY not in shown + path.read_text()
     assert main(["bench", "report", str(path)]) == 0
     assert capsys.readouterr().out == shown
-    assert main(["bench", "compare", with_keys, with_keys, *load, "--rounds", "2"]) == 0
-    assert "A/B" in capsys.readouterr().out
+    assert main(["bench", "compare", with_keys, with_keys, *load, "--rounds", "2", "--output", str(path)]) == 0
+    assert "A/B" in (shown := capsys.readouterr().out)
+    assert main(["bench", "report", str(path)]) == 0
+    assert capsys.readouterr().out.endswith(shown)
     assert buckets(url) == []
 
 
@@ -303,6 +343,10 @@ def test_the_command(url: str, tmp_path, capsys: pytest.CaptureFixture[str]) -> 
         (["run", "http://a:hush[@127.0.0.1:1"], "percent-encoded"),
         (["run", "http://a:hush@127.0.0.1:9o"], "HOST:PORT"),
         (["run", "http://a:b@127.0.0.1:1", "--picture", "x.gif"], ".svg"),
+        (["run", "http://a:b@127.0.0.1:1", "--server", "^no such server$"], "no process"),
+        (["run", "http://a:b@127.0.0.1:1", "--output", "nowhere/x.json"], "cannot be written"),
+        (["compare", *["http://a:b@127.0.0.1:1"] * 2, "--rounds", "0"], "above 0"),
+        (["report", os.devnull], "nothing in it"),
         (["report", "pyproject.toml"], "not the result of a bench"),
     ],
 )  # fmt: skip
@@ -371,7 +415,7 @@ def test_errors_of_the_warm_up_count_and_a_comparison_shows_them(
     with_keys = url.replace("//", f"//{ACCESS_KEY}:{quote(SECRET_KEY, safe='')}@")
     load = ["--operations", "put", "--duration", "0.1s", "--warmup", "0.5s", "--rounds", "1"]
     assert main(["bench", "compare", with_keys, with_keys, *load]) == 1
-    assert re.search(r"A, put 4KiB, 16 connections: 1 x 400 \w+ \(in the warm-up\)\n$", capsys.readouterr().out)
+    assert re.search(r"A, put 4KiB, 16 connections: 1 x 400 \w+ \(in the warm-up\)\n", capsys.readouterr().out)
 
 
 def test_nobody_there(capsys: pytest.CaptureFixture[str]) -> None:

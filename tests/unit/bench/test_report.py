@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from objstore.bench.model import Mark, Measured, Phase, Quantiles, Result, Second, decode_result, encode_result
-from objstore.bench.report import compared, notes, table, whole
+from objstore.bench.model import Mark, Measured, Phase, Quantiles, Result, Second, Tick, decode_result, encode_result
+from objstore.bench.report import compared, notes, table, throughput, whole
+from objstore.bench.session import Series
 
 PHASE = Phase("get", 1 << 20, 16, 10.0, 2.0, verify=True)
 
@@ -43,14 +44,20 @@ def test_a_busy_host_is_named() -> None:
 
 
 def test_the_second_in_which_deletes_run_out_of_objects_is_no_slow_one() -> None:
-    one = measured(770, seconds=1.1, series=[Second(0.0, 700, 0, 0), Second(1.0, 70, 0, 0)])
-    assert any("median 700, slowest 700" in line for line in notes(one))
+    series = Series(PHASE, lambda *_: None)
+    for at_s, ops in ((0.5, 350), (1.0, 350), (1.5, 350), (1.97, 330)):
+        series.add(0, Tick(at_s, ops, 0, 0))
+    assert series.seconds == [Second(0.0, 700, 0, 0)]
+
+
+def test_what_took_less_than_a_second_is_drawn_at_its_mean() -> None:
+    assert throughput(measured(100, seconds=0.5, series=[])) == ([(0.25, 200.0)], "MiB/s")
 
 
 def test_ratios_are_of_rounds_beside_each_other() -> None:
     """A machine that slows down over time slows both: each round is judged for itself."""
     first, second = [measured(n) for n in (2000, 1000, 300)], [measured(n) for n in (1000, 500, 100)]
-    head, row = compared(first, second)
+    head, row, *_ = compared(first, second)
     cells = row.split()
     assert cells[:8] == ["get", "1MiB", "16", "3", "100", "50", "2.00", "2.00-3.00"]
     assert head.split()[:4] == ["op", "size", "conc", "rounds"]
@@ -58,3 +65,28 @@ def test_ratios_are_of_rounds_beside_each_other() -> None:
 
 def test_rounds_without_any_answer_have_no_ratio() -> None:
     assert "-" in compared([measured(0)], [measured(10)])[1]
+
+
+def test_a_round_that_was_ended_early_has_no_ratio() -> None:
+    lines = compared([measured(100), measured(100)], [measured(100), measured(10, early=True)])
+    assert lines[1].split()[3:8] == ["1", "10", "10", "1.00", "1.00-1.00"]
+    assert lines[-1] == "B, get 1MiB, 16 connections: round 2: ended early"
+
+
+def test_lists_are_compared_by_their_keys() -> None:
+    _, row, pages, *_ = compared([measured(400, keys=100_000)], [measured(100, keys=100_000)])
+    assert row.split()[4:7] == ["10,000", "10,000", "1.00"] and pages.endswith("a page had 250 in A, 1,000 in B")
+
+
+def test_a_comparison_says_what_the_load_took_and_why_figures_may_mislead() -> None:
+    text = "\n".join(compared([measured(1000)], [measured(1000, retried=7, overdue=50, stolen=0.2, client_cpu_s=9.5)]))
+    assert "A: the load used up to 10% of a core per process, at most 1,000 µs per operation" in text
+    assert "A, get" not in text
+    for said in ("7 x retried", "50 operations were due", "host gave 20%", "may be the limit"):
+        assert said in text
+
+
+def test_a_short_repair_tells_no_speed() -> None:
+    repair = msgspec.structs.replace(PHASE, operation="repair")
+    short, long = ("".join(notes(measured(10, phase=repair, seconds=seconds))) for seconds in (1.5, 10.0))
+    assert "too short" in short and "too short" not in long

@@ -85,9 +85,21 @@ def test_a_put_that_failed_is_asked_again_and_a_bound_is_kept() -> None:
     one, two = found.next(), found.next()
     assert one is not None and two is not None and (one.number, two.number) == (3, 4) and found.next() is None
     found.give_up(one)
+    assert found.written == 3  # nobody is to read it
     again = found.next()
     assert again is not None and again.number == 3 and found.next() is None
     assert found.written == 5
+
+
+@pytest.mark.parametrize("operation", ["list", "folders"])
+def test_an_empty_page_is_a_mismatch_unless_it_follows_the_last_key(operation: str) -> None:
+    found, right = steps(operation=operation), 0
+    for _ in range(100):
+        request = found.next()
+        assert request is not None
+        found.take(request, Answer(200, body=bytearray(b"<ListBucketResult/>")))
+        right += operation == "list" and request.key == key_of(1, 4)
+    assert found.mismatches == 100 - right
 
 
 def test_wrong_bytes_of_the_right_length_are_a_mismatch() -> None:

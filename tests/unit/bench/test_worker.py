@@ -55,14 +55,15 @@ def test_all_answers_are_counted_once(folded: int, ticks: list[Tick], monkeypatc
     done = load(PHASE, [(0, GOOD)] * 4 + [(1.0, GOOD)] * 7)
     assert (done.ops, done.bytes, done.verified) == (11, 11 * SIZE, 11)
     assert sum(count for _, count in done.counts) == sum(count for _, count in done.first_counts) == 11
-    assert (ticks[0].ops, ticks[0].bytes) == (4, 4 * SIZE)
+    assert (ticks[0].ops, ticks[0].bytes) == (4, 4 * SIZE) and sum(tick.ops for tick in ticks) == 11
 
 
 def test_ticks_bear_the_times_at_which_they_were_due(ticks: list[Tick], monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is a little late would count for the next second."""
     monkeypatch.setattr(worker, "TICK_S", 0.125)
     load(PHASE, [(0.6, GOOD)])
-    assert ticks and [tick.at_s for tick in ticks] == [0.125 * number for number in range(1, len(ticks) + 1)]
+    *due, last = [tick.at_s for tick in ticks]
+    assert due == [0.125 * number for number in range(1, len(ticks))] and last <= 0.125 * len(ticks)
 
 
 def test_half_an_answer_times_out_and_is_no_part_of_what_is_verified(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,6 +71,12 @@ def test_half_an_answer_times_out_and_is_no_part_of_what_is_verified(monkeypatch
     done = load(PHASE, [(0, GOOD[:-10]), (0, GOOD)])
     assert (done.ops, done.retried, done.errors, done.verified, done.mismatches) == (1, 1, {}, 1, 0)
     assert done.longest_us >= 500_000
+
+
+def test_what_times_out_after_the_end_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker, "TIMEOUT_S", 0.5)
+    done = load(Phase("get", SIZE, 1, 0.4, 0.0), [(0, GOOD[:-10]), (0, GOOD)])
+    assert (done.ops, done.retried, done.errors) == (0, 0, {"TimeoutError": 1})
 
 
 def test_an_upload_whose_end_says_200_and_then_an_error_has_failed() -> None:
