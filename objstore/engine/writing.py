@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import product
 
 from cryptography.hazmat.primitives.hashes import MD5, Hash
@@ -21,6 +22,7 @@ from objstore.engine.peers import Peers
 from objstore.engine.scattering import BlobLabel, SegmentWriter
 from objstore.model import limits
 from objstore.model.cores import Starved, never_starved
+from objstore.model.errors import InsufficientStorage
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.ports import Buffer
@@ -32,6 +34,7 @@ WIDE_BYTES = 64 * limits.MIB  # the writes of a process share so much for wider 
 CLIENT_S = 0.1  # a window that takes longer to come is of a slow client, for whom others need not wait
 FEW_SEGMENTS = 4  # see `Convoys`
 WAITING_TIMES = 4
+ERASE_PAUSES_S = (0.0, 0.1, 0.5, 2.0)  # before each try
 
 
 class BlobWriter:
@@ -139,8 +142,15 @@ class BlobWriter:
     async def _discard(self, ref: BlobRef) -> None:
         places = product(range(ref.segments), range(ref.k + ref.m))
         request = FragErase(b"".join([FragmentId(ref.id, segment, shard).pack() for segment, shard in places]))
-        calls = (self._peers.call(node, request) for node in self._peers.live())
-        await asyncio.gather(*calls, return_exceptions=True)
+        await asyncio.gather(*(self._erase(node, request) for node in self._peers.live()), return_exceptions=True)
+
+    async def _erase(self, node: NodeId, request: FragErase) -> None:
+        """A disk that this very write has filled takes no erase until the room of its aborted streams is back."""
+        for pause_s in ERASE_PAUSES_S:
+            await asyncio.sleep(pause_s)
+            with suppress(InsufficientStorage):
+                await self._peers.call(node, request)
+                return
 
     async def close(self) -> None:
         await asyncio.gather(*self._discards, return_exceptions=True)

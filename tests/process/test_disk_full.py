@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -129,18 +130,21 @@ def test_a_full_disk_refuses_writes_deletes_go_on_and_the_space_comes_back(clust
 
 
 @pytest.mark.long
-def test_a_body_that_does_not_fit_is_refused_in_its_midst_and_leaves_nothing(cluster: LocalCluster) -> None:
+def test_a_body_that_does_not_fit_is_refused_in_its_midst_and_leaves_nothing(cluster: LocalCluster, disk: Path) -> None:
     with gateways(cluster) as clients:
         client = clients["g1"]
         client.create_bucket("full")
         client.put("full", "small", content("small", LARGE))
         cluster.wait_healthy(60)
         data = content("large", 1_000_000) * 220  # of several segments: the first ones fit
+        most = shutil.disk_usage(disk).used + (16 << 20)  # half a shard: journals and indexes grow a little
         start = time.monotonic()
         answer = client.request("PUT", "/full/large", body=data)
         assert (answer.status, answer.code) == (507, "InsufficientStorage"), answer
         assert time.monotonic() - start < 30
         assert list(client.keys("full")) == ["small"]
+        # What nodes tell may be of before the upload, so the file system is asked first.
+        cluster.wait(lambda status: shutil.disk_usage(disk).used < most, 30, "given back")
         cluster.wait(lambda status: used_bytes(cluster) < 3 * LARGE, 30, "empty again")
         client.put("full", "again", content("again", LARGE))
         cluster.wait_healthy(60)
