@@ -65,7 +65,9 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
     name = f"{one.phase.operation} {size_text(one.phase.size)}"
     found = []
     if one.phase.operation == "repair":
-        found.append(f"{one.bytes / (1 << 20):,.0f} MiB of {one.ops:,} objects made again in {one.seconds:.1f} s")
+        # A repair counts the bytes of shards only, and objects that lie in their registers have none.
+        shards = f", with {one.bytes / (1 << 20):,.1f} MiB of shards" if one.bytes else ""
+        found.append(f"{one.ops:,} objects made again in {one.seconds:.1f} s{shards}")
         if one.before is not None and one.before.p99 and one.latency.p99:
             found.append(
                 f"GETs beside it, {one.phase.rate:g} per second: p50 {milliseconds(one.before.p50)} before, "

@@ -90,3 +90,9 @@ def test_a_short_repair_tells_no_speed() -> None:
     repair = msgspec.structs.replace(PHASE, operation="repair")
     short, long = ("".join(notes(measured(10, phase=repair, seconds=seconds))) for seconds in (1.5, 10.0))
     assert "too short" in short and "too short" not in long
+
+
+def test_a_repair_tells_bytes_only_where_there_were_shards() -> None:
+    repair = msgspec.structs.replace(PHASE, operation="repair")
+    assert notes(measured(10, phase=repair))[0].endswith("10 objects made again in 10.0 s, with 10.0 MiB of shards")
+    assert notes(measured(10, phase=repair, bytes=0))[0].endswith("10 objects made again in 10.0 s")
