@@ -16,8 +16,8 @@ from objstore.model.formats import json_decoder
 FORMAT = 1
 TICK_S = 0.5
 OPERATIONS = (
-    "put", "multipart", "replace", "get", "range", "head", "missing", "list", "folders", "delete", "mixed", "degraded",
-    "repair",
+    "put", "multipart", "replace", "copy", "get", "range", "head", "missing", "list", "folders", "delete", "mixed",
+    "degraded", "repair",
 )  # fmt: skip
 WRITES = ("put", "multipart")  # which need no objects, and leave theirs to later phases
 READS = ("get", "degraded", "repair")  # whose load are GETs of whole objects
@@ -49,7 +49,8 @@ class Phase(msgspec.Struct, frozen=True):
     """Some operations of one kind, as many at a time as there are connections. Degraded: GETs while nodes are dead;
     repair: what a dead node held is made again, and GETs go on at `rate`, if there is one. Missing: HEADs of keys that
     are not there; folders: lists with a delimiter; multipart: whole uploads, each on one connection; replace: PUTs
-    over objects that are there, of `prepared` ones at most, whoever else writes them."""
+    over objects that are there, of `prepared` ones at most, whoever else writes them; copy: by the server, of any
+    object to a new key."""
 
     operation: str
     size: int  # of an object, in bytes

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from urllib.parse import quote
 
 EXPIRES_S = 86_400
+COPY_SOURCE = "x-amz-copy-source"
 _PLAIN = re.compile(r"[A-Za-z0-9/\-._~]*")  # is encoded as it stands
 
 
@@ -35,14 +36,18 @@ class Signer:
             f"&X-Amz-Expires={EXPIRES_S}{session}&X-Amz-SignedHeaders=host"
         )
 
-    def target(self, method: str, path: str, query: Sequence[tuple[str, str]] = ()) -> str:
+    def target(self, method: str, path: str, query: Sequence[tuple[str, str]] = (), source: str = "") -> str:
         """Path and query, signed. `path` begins with "/" and is not encoded; the names in `query` begin with a letter
-        after "X", which is where the order of the fields comes from."""
+        after "X", which is where the order of the fields comes from. `source`: of a copy, as in COPY_SOURCE."""
         encoded = path if _PLAIN.fullmatch(path) else quote(path, safe="/-._~")
         more = "".join(f"&{quote(name, safe='-._~')}={quote(value, safe='-._~')}" for name, value in sorted(query))
         if query and min(name for name, _ in query) < "X-Amz-T":
             raise ValueError("these names would have to come first")
-        fields = self._fields + more
-        asked = f"{method}\n{encoded}\n{fields}\nhost:{self._host}\n\nhost\nUNSIGNED-PAYLOAD"
+        if source:
+            fields = f"{self._fields}%3B{COPY_SOURCE}{more}"
+            signed = f"host:{self._host}\n{COPY_SOURCE}:{source}\n\nhost;{COPY_SOURCE}"
+        else:
+            fields, signed = self._fields + more, f"host:{self._host}\n\nhost"
+        asked = f"{method}\n{encoded}\n{fields}\n{signed}\nUNSIGNED-PAYLOAD"
         text = self._before + hashlib.sha256(asked.encode()).hexdigest()
         return f"{encoded}?{fields}&X-Amz-Signature={hmac.digest(self._key, text.encode(), 'sha256').hex()}"

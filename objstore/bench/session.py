@@ -21,10 +21,10 @@ from math import inf
 import msgspec
 
 from objstore.bench.connection import Answer, Connection, open_connection
+from objstore.bench.exchanges import texts_of
 from objstore.bench.histogram import Histogram
 from objstore.bench.limits import Steal
 from objstore.bench.model import DELETES, WRITES, Done, Endpoint, Job, Mark, Measured, Phase, Quantiles, Second, Tick
-from objstore.bench.multipart import texts_of
 from objstore.bench.processes import BEGIN_AFTER_S, Meter, Told, Workers
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
 

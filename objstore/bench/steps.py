@@ -11,8 +11,9 @@ import xxhash
 
 from objstore.bench.connection import Answer, Question
 from objstore.bench.content import Content
+from objstore.bench.exchanges import Exchange, Exchanges, copy, upload
 from objstore.bench.model import READS, WRITES, Job
-from objstore.bench.multipart import Exchange, Upload, upload
+from objstore.bench.presign import COPY_SOURCE
 
 MIXED = {"get": 45, "head": 30, "put": 15, "delete": 10}  # of 100
 JOINED_BYTES_MAX = 64 * 1024  # of a body that goes out together with its head
@@ -36,7 +37,7 @@ class Request(Question, kw_only=True):
     size: int = 0  # bytes of an object that are sent
     hashed: xxhash.xxh3_128 | None = None  # what `sink` was given
     span: range | None = None  # the bytes that are read, if not all
-    upload: Upload | None = None  # of which it is one exchange
+    exchanges: Exchanges | None = None  # of which it is one
 
 
 class Steps:
@@ -98,10 +99,10 @@ class Steps:
         return self._request(operation, number, key_of(self.job.process, number))
 
     def goes_on(self, request: Request, answer: Answer) -> bool:
-        """Before `take`, of one with an `upload`. True: it has become the next exchange of that. Raises BadAnswer."""
-        assert request.upload is not None
+        """Before `take`, of one with `exchanges`. True: it has become the next of these. Raises BadAnswer."""
+        assert request.exchanges is not None
         try:
-            self._turn_into(request, request.upload.send(answer))
+            self._turn_into(request, request.exchanges.send(answer))
         except StopIteration:
             return False
         return True
@@ -117,7 +118,7 @@ class Steps:
         """A good answer: how many bytes of objects it moved."""
         if self._operation == "mixed":
             self._release(request)
-        if request.operation in WRITES or request.operation == "replace":
+        if request.operation in WRITES or request.operation in ("replace", "copy"):
             return request.size
         if request.operation in _LISTED:
             self.keys += (count := answer.body.count(_LISTED[request.operation]))
@@ -161,8 +162,10 @@ class Steps:
                 else:
                     found.pieces = partial(self._content.pieces, key, size)
             case "multipart":
-                found.upload, found.size, found.keep = upload(size), size, True
-                self._turn_into(found, next(found.upload))
+                self._begin(found, upload(size))
+            case "copy":
+                found.key = self._beside(key)
+                self._begin(found, copy(self._path(key)))
             case "get":
                 found.head = self._read("GET", key)
             case "range":
@@ -173,7 +176,7 @@ class Steps:
             case "head":
                 found.head, found.bodyless = self._read("HEAD", key), True
             case "missing":
-                path = self._path(f"{key}.{self._random.getrandbits(48):x}")
+                path = self._path(self._beside(key))
                 found.head, found.bodyless, found.refusal = self._head("HEAD", path), True, 404
             case "list":
                 found.head, found.keep = self._list(("start-after", self.job.prefix + key)), True
@@ -187,10 +190,18 @@ class Steps:
             found.sink = found.hashed.update
         return found
 
+    def _beside(self, key: str) -> str:
+        """A key that nothing has."""
+        return f"{key}.{self._random.getrandbits(48):x}"
+
+    def _begin(self, request: Request, exchanges: Exchanges) -> None:
+        request.exchanges, request.size, request.keep = exchanges, self.phase.size, True
+        self._turn_into(request, next(exchanges))
+
     def _turn_into(self, request: Request, exchange: Exchange) -> None:
-        method, query, document, span = exchange
+        method, query, document, span, source = exchange
         length = b"Content-Length: %d\r\n" % (len(document) + len(span))
-        request.head = self._head(method, self._path(request.key), query, length) + document
+        request.head = self._head(method, self._path(request.key), query, length, source) + document
         request.pieces = partial(self._content.pieces, request.key, span.stop, start=span.start)
 
     def _list(self, *query: tuple[str, str]) -> bytes:
@@ -209,8 +220,12 @@ class Steps:
             head = self._heads[method, key] = self._head(method, self._path(key))
         return head
 
-    def _head(self, method: str, path: str, query: tuple[tuple[str, str], ...] = (), more: bytes = b"") -> bytes:
-        target = self._signer.target(method, path, query)
+    def _head(
+        self, method: str, path: str, query: tuple[tuple[str, str], ...] = (), more: bytes = b"", source: str = ""
+    ) -> bytes:
+        target = self._signer.target(method, path, query, source)
+        if source:
+            more += f"{COPY_SOURCE}: {source}\r\n".encode()
         return b"".join((f"{method} {target}".encode(), self._tail, more, b"\r\n"))
 
     def _new(self) -> int:

@@ -24,9 +24,9 @@ from collections.abc import Callable
 from types import FrameType
 
 from objstore.bench.connection import BUFFER_BYTES, Answer, Connection, open_connection
+from objstore.bench.exchanges import BadAnswer
 from objstore.bench.histogram import Histogram
 from objstore.bench.model import TICK_S, Done, Job, Tick, decode_job, encode_line
-from objstore.bench.multipart import BadAnswer
 from objstore.bench.steps import Request, Steps
 
 RETRY_PAUSE_S = 0.05
@@ -225,12 +225,12 @@ class Load:
             self._failed(line, f"{answer.status} {_code(answer)}", keeps=True)
             return
         try:
-            if request.upload is not None and self._steps.goes_on(request, answer):
+            if request.exchanges is not None and self._steps.goes_on(request, answer):
                 line.again = False
                 self._ask(line, request)
                 return
         except BadAnswer as error:
-            line.again = True  # the upload has ended
+            line.again = True  # its exchanges have ended
             self._failed(line, f"{answer.status} {error}", keeps=True)
             return
         self._latencies_us.append((time.monotonic() - line.began) * 1e6)

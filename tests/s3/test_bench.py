@@ -22,8 +22,8 @@ import pytest
 from botocore.config import Config
 
 from gateway.s3.bodies import parse_create_bucket
-from objstore.bench.model import TICK_S, Endpoint, Measured, Phase, Tick
-from objstore.bench.multipart import PART_BYTES
+from objstore.bench.exchanges import PART_BYTES
+from objstore.bench.model import OPERATIONS, TICK_S, Endpoint, Measured, Phase, Tick
 from objstore.bench.processes import Workers, with_children
 from objstore.bench.rebuild import Rebuilt, _Seen, measure_repair
 from objstore.bench.report import notes
@@ -70,7 +70,7 @@ def test_every_operation_is_measured_and_nothing_is_left(engine: MemoryEngine, u
     async def run() -> list[Measured]:
         found = []
         async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
-            for name in ("put", "replace", "get", "range", "head", "missing", "list", "folders", "mixed", "delete"):
+            for name in (one for one in OPERATIONS if one not in ("multipart", "degraded", "repair")):
                 phase = msgspec.structs.replace(PHASE, operation=name)
                 happenings = [Happening(0.1, happen)] if name == "get" else []
                 found.append(await session.measure(phase, lambda *_: None, happenings))
@@ -87,6 +87,7 @@ def test_every_operation_is_measured_and_nothing_is_left(engine: MemoryEngine, u
     put, get, part = by_name["put"], by_name["get"], by_name["range"]
     assert put.bytes == put.ops * 20_000 and get.bytes == get.ops * 20_000 and part.bytes == part.ops * 2_500
     assert get.verified >= get.ops and [mark.text for mark in get.marks] == ["something happened"]
+    assert by_name["copy"].bytes == by_name["copy"].ops * 20_000
     assert by_name["list"].keys > 0 and by_name["folders"].keys >= by_name["folders"].ops
     assert buckets(url) == [] and engine.stored == {}
 

@@ -86,6 +86,12 @@ def test_an_upload_whose_end_says_200_and_then_an_error_has_failed() -> None:
     assert (done.ops, done.retried, done.errors) == (0, 0, {"200 InternalError": 1})
 
 
+def test_a_copy_that_says_200_and_then_an_error_has_failed() -> None:
+    answer = b"HTTP/1.1 200 OK\r\nContent-Length: 31\r\n\r\n<Error><Code>Bad</Code></Error>"
+    done = load(Phase("copy", SIZE, 1, 60.0, 0.0), [(0, answer)])
+    assert (done.ops, done.errors) == (0, {"200 Bad": 1})
+
+
 @pytest.mark.parametrize("operation", ["get", "range", "list"])
 def test_an_answer_that_is_something_else_is_a_mismatch_also_without_digests(operation: str) -> None:
     wrong = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n<Error/>"

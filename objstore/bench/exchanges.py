@@ -1,4 +1,4 @@
-"""The requests of one multipart upload, each made of the answers before it. Knows no sockets and no signatures."""
+"""Operations whose answers have to be read: a multipart upload, a copy. Knows no sockets and no signatures."""
 
 from __future__ import annotations
 
@@ -15,23 +15,24 @@ _ETAG = re.compile(rb"\r\netag:[ \t]*([^\r]+)", re.IGNORECASE)
 
 
 class Exchange(NamedTuple):
-    """Its body is a `document`, or the bytes of the object that `span` names."""
+    """Its body is a `document`, or the bytes of the object that `span` names. `source`: the path of what is copied."""
 
     method: str
     query: tuple[tuple[str, str], ...]
     document: bytes = b""
     span: range = range(0)
+    source: str = ""
 
 
 class BadAnswer(Exception):
     """It has the status of success and not what belongs to that."""
 
 
-Upload = Generator[Exchange, Answer, None]
+# Is sent each answer, with head and body, and ends when the object is there. Raises BadAnswer.
+Exchanges = Generator[Exchange, Answer, None]
 
 
-def upload(size: int) -> Upload:
-    """Is sent each answer, with head and body, and ends when the object is there. Raises BadAnswer."""
+def upload(size: int) -> Exchanges:
     created = yield Exchange("POST", (("uploads", ""),))
     if not (ids := texts_of("UploadId", created)):
         raise BadAnswer("no UploadId")
@@ -43,9 +44,17 @@ def upload(size: int) -> Upload:
             raise BadAnswer("no ETag of a part")
         parts.append(b"<Part><PartNumber>%d</PartNumber><ETag>%b</ETag></Part>" % (number, etag[1]))
     document = b"<CompleteMultipartUpload>%b</CompleteMultipartUpload>" % b"".join(parts)
-    completed = yield Exchange("POST", (named,), document)
-    if not texts_of("ETag", completed):  # the status may have left before the outcome was known
-        raise BadAnswer(" ".join(texts_of("Code", completed)) or "no ETag of the object")
+    _check_made((yield Exchange("POST", (named,), document)))
+
+
+def copy(source: str) -> Exchanges:
+    _check_made((yield Exchange("PUT", (), source=source)))
+
+
+def _check_made(answer: Answer) -> None:
+    """The status may have left before the outcome was known."""
+    if not texts_of("ETag", answer):
+        raise BadAnswer(" ".join(texts_of("Code", answer)) or "no ETag of the object")
 
 
 def texts_of(tag: str, answer: Answer) -> list[str]:
