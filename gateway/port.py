@@ -101,12 +101,14 @@ class Engine(Protocol):
         tags: Mapping[str, str] | None = None,
         lock: Lock = NO_LOCK,
         sealing: Sealing | None = None,
+        known_md5: bytes | None = None,
         event: str = notification.PUT,
         came_at: float = inf,
     ) -> ObjectInfo:
         """Reads `body` until it stops (not merely `size` bytes: what follows them is verified there), then calls
         `finish`. An exception from either leaves nothing visible. Chunks are views that may be kept.
 
+        `known_md5`: of a body that is not to be encrypted, and was verified otherwise: it is not hashed.
         `came_at`: by then the request was here, by the monotonic clock of the engine. What was seen of its bucket since
         is not looked at again."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 
@@ -31,6 +32,7 @@ from objstore.model.records import NO_LOCK, Lock
 from objstore.ports import Buffer
 
 ATTEMPTS = 8  # to copy an object to itself while others change it
+_MD5 = re.compile("[0-9a-f]{32}")  # the ETag of an object of parts ends with their number
 
 
 class _Transfer:
@@ -121,29 +123,38 @@ async def _copied(call: Call, copy: _Copy) -> Document:
 
 async def _renewed(call: Call, copy: _Copy, algorithm: str | None) -> ObjectInfo | None:
     """None: it is no copy to itself, or one that needs the bytes."""
-    known = checksum_headers(copy.info.headers)
-    has_checksum = algorithm == _stored_algorithm(copy.info) and checksums.COMPOSITE not in known.values()
-    if copy.condition.if_still is None or copy.sealing is not None or copy.lock != NO_LOCK or not has_checksum:
+    known = _known_checksum(copy.info, algorithm)
+    if copy.condition.if_still is None or copy.sealing is not None or copy.lock != NO_LOCK or known is None:
         return None
     return await call.engine.renew_object(copy.info, copy.headers | known, copy.tags, copy.condition)
 
 
 async def _transferred(call: Call, copy: _Copy, algorithm: str | None) -> ObjectInfo:
+    """Bytes that come out of verified cells (INV-10) are not hashed again: that would be half of a copy's work."""
     info = copy.info
-    transfer = _Transfer(call, info, Slice(0, info.size, info.size), algorithm)
+    is_alike = bool(info.blobs) and info.sealed is None and copy.sealing is None
+    known = _known_checksum(info, algorithm) if is_alike else None
+    transfer = _Transfer(call, info, Slice(0, info.size, info.size), None if known else algorithm)
     return await call.engine.put_object(
         call.bucket,
         call.key,
         transfer.chunks(),
         info.size,
-        copy.headers,
+        copy.headers | (known or {}),
         condition=copy.condition,
+        known_md5=bytes.fromhex(info.etag) if is_alike and _MD5.fullmatch(info.etag) else None,
         finish=transfer.finish,
         tags=copy.tags,
         lock=copy.lock,
         sealing=copy.sealing,
         event=notification.COPY,
     )
+
+
+def _known_checksum(info: ObjectInfo, algorithm: str | None) -> dict[str, str] | None:
+    """The headers that a copy would get by that algorithm. None: it takes the bytes to tell."""
+    known = checksum_headers(info.headers)
+    return known if algorithm == _stored_algorithm(info) and checksums.COMPOSITE not in known.values() else None
 
 
 def _changes(call: Call, sealing: Sealing | None) -> bool:

@@ -112,11 +112,13 @@ class Objects:
         *,
         inline: bool = True,
         sealing: Sealing | None = None,
+        known_md5: bytes | None = None,
     ) -> Stored:
         """Take in a whole body and its checks; nothing is visible yet. Shared by objects and parts.
 
         With `sealing` its bytes are encrypted. Under a client's key the ETag is of these: it tells nothing of the
-        body to who does not have the key."""
+        body to who does not have the key. `known_md5`: see `gateway.port.Engine.put_object`."""
+        assert known_md5 is None or (sealing is None and content_md5 is None)
         if size:
             self._writer.need_room()
         kept = _kept_size(size, sealing)
@@ -128,14 +130,14 @@ class Objects:
         source = sealed.chunks() if sealed is not None else body
         if inline:
             data = await whole(source, kept)
-            stored = Stored(data, (), hashlib.md5(data, usedforsecurity=False).digest())
+            stored = Stored(data, (), known_md5 or hashlib.md5(data, usedforsecurity=False).digest())
         else:
             label = BlobLabel(
                 self._writer.cluster_id, bucket.id, bucket_name, key.encode(), self._clock.wall_ms(), about
             )
             reader = ExactReader(source)
-            ref, md5 = await self._writer.write(reader, kept, BlobId(unit), label, hashed=not by_cluster)
-            stored = Stored(b"", (ref,), md5)
+            ref, md5 = await self._writer.write(reader, kept, BlobId(unit), label, hashed=not (by_cluster or known_md5))
+            stored = Stored(b"", (ref,), known_md5 or md5)
             try:
                 await reader.expect_end()
             except BaseException:
@@ -163,6 +165,7 @@ class Objects:
         tags: Mapping[str, str] | None = None,
         lock: Lock = NO_LOCK,
         sealing: Sealing | None = None,
+        known_md5: bytes | None = None,
         event: str = notification.PUT,
         came_at: float = inf,
     ) -> ObjectInfo:
@@ -178,7 +181,16 @@ class Objects:
                 if condition != ALWAYS:  # the change decides; but what is refused already need not be stored first
                     check(condition, current((await self._keys.look(_key(bucket.id, key)))[1]))
             stored = await self.store(
-                bucket, bucket_name, key, body, size, headers, content_md5, inline=inline, sealing=sealing
+                bucket,
+                bucket_name,
+                key,
+                body,
+                size,
+                headers,
+                content_md5,
+                inline=inline,
+                sealing=sealing,
+                known_md5=known_md5,
             )
             try:
                 added = finish() if finish is not None else {}

@@ -11,6 +11,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from math import ceil, inf
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -50,6 +51,8 @@ PLACE_S = 20.0  # for one shard on one node: an answer that was lost is waited f
 # Without enough nodes the error comes in time; with m that hang there is time for those that stand in.
 assert max(OPENING_S, PUT_TIMEOUT_S) + SECOND_CHANCE_S <= limits.OPERATION_TIMEOUT_S
 
+Digest: TypeAlias = Callable[[Buffer], object]  # is given the body, piece by piece
+
 
 @dataclass(frozen=True, slots=True)
 class BlobLabel:
@@ -63,7 +66,7 @@ class BlobLabel:
     about: dict[str, str]
 
 
-def _hash(cells: Iterable[Buffer], digest: Callable[[Buffer], object]) -> None:
+def _hash(cells: Iterable[Buffer], digest: Digest) -> None:
     for cell in cells:
         digest(cell)
 
@@ -133,7 +136,7 @@ class SegmentWriter:
             in_time = int(width * WIDE_S / max(now() - began, LEAST_S))
             width = max(WINDOW_BYTES, min(in_time, share(), shape.k * WIDE_SHARD_BYTES))
 
-    async def add(self, windows: Outgoing, digest: Callable[[Buffer], object]) -> None:
+    async def add(self, windows: Outgoing, digest: Digest | None) -> None:
         """Hash, encode and queue what is in them. Returns while that is under way, once those before are through.
 
         QuorumLost when so few nodes are left that what they lack could not even be rebuilt, InsufficientStorage when
@@ -145,9 +148,9 @@ class SegmentWriter:
         left = [sink.gave_up for sink in self._sinks].count(False)
         if left < self._ref.k or (left == self._ref.k and self._lacks_room()):
             raise self._too_few(left)
-        if windows.size <= HASH_INLINE_BYTES_MAX:
+        if digest is not None and windows.size <= HASH_INLINE_BYTES_MAX:
             _hash(windows.cells, digest)
-        else:  # nodes need not wait for it
+        elif digest is not None:  # nodes need not wait for it
             self._hashing = asyncio.get_running_loop().run_in_executor(None, _hash, windows.cells, digest)
         if windows.is_last:
             await self._queue(windows)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 from itertools import product
 
@@ -19,13 +18,12 @@ from objstore.engine.admission import Ticket
 from objstore.engine.convoys import Convoys
 from objstore.engine.exact import ExactReader
 from objstore.engine.peers import Peers
-from objstore.engine.scattering import BlobLabel, SegmentWriter
+from objstore.engine.scattering import BlobLabel, Digest, SegmentWriter
 from objstore.model import limits
 from objstore.model.cores import Starved, never_starved
 from objstore.model.errors import InsufficientStorage
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
-from objstore.ports import Buffer
 from objstore.wire.messages import FragErase
 
 log = logging.getLogger(__name__)
@@ -67,7 +65,7 @@ class BlobWriter:
         ref = BlobRef(blob, size, codec_name, code.k, code.m, limits.CELL_SIZE, limits.SEGMENT_SIZE)
         codec = get_codec(codec_name, code.k, code.m)
         md5 = Hash(MD5())  # its OpenSSL is newer than most that hashlib finds, and a twentieth faster
-        update = md5.update if hashed else _ignore
+        update = md5.update if hashed else None
         absent: list[tuple[int, int]] = []
         for segment in range(ref.segments):
             self._writing += 1
@@ -100,7 +98,7 @@ class BlobWriter:
             )
 
     async def _store(
-        self, body: ExactReader, writer: SegmentWriter, ticket: Ticket, digest: Callable[[Buffer], object]
+        self, body: ExactReader, writer: SegmentWriter, ticket: Ticket, digest: Digest | None
     ) -> list[int]:
         """One segment; returns the shards that are absent. While others wait it takes turns with them, window by
         window: a quick client stands in line before he fills one, a slow one afterwards."""
@@ -154,7 +152,3 @@ class BlobWriter:
 
     async def close(self) -> None:
         await asyncio.gather(*self._discards, return_exceptions=True)
-
-
-def _ignore(_data: Buffer) -> None:
-    return None

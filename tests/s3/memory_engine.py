@@ -177,7 +177,7 @@ class MemoryBlobs:
         data = bytes(await body.read(size))
         self.bytes[blob] = data
         ref = BlobRef(blob, size, "zfec", 4, 2, limits.CELL_SIZE, limits.SEGMENT_SIZE)
-        return ref, hashlib.md5(data, usedforsecurity=False).digest()
+        return ref, hashlib.md5(data if hashed else b"", usedforsecurity=False).digest()
 
     def discard(self, blobs: tuple[BlobRef, ...]) -> None:
         for ref in blobs:

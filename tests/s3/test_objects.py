@@ -8,6 +8,7 @@ import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -23,7 +24,7 @@ from objstore.ports import Buffer
 from tests.s3.conftest import Endpoint, make_client
 from tests.s3.errors import error_code, status_of
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, local_gateway
-from tests.s3.memory_engine import MemoryEngine
+from tests.s3.memory_engine import MemoryBlobs, MemoryEngine
 
 LONG_AGO = datetime(2001, 1, 1, tzinfo=UTC)
 
@@ -207,6 +208,32 @@ def test_a_copy_has_body_and_headers_of_its_source(s3: Any, bucket: str) -> None
     assert got["Body"].read() == data
     assert (got["Metadata"], got["ContentType"]) == ({"a": "1"}, "text/plain")
     assert copied["CopyObjectResult"]["ETag"] == got["ETag"]
+
+
+@pytest.mark.parametrize(
+    ("what", "is_hashed"), [("plain", False), ("checksum", False), ("parts", True), ("decrypted", True)]
+)
+def test_a_copy_has_the_digests_of_its_bytes_and_is_hashed_only_where_its_source_does_not_tell(
+    what: str, is_hashed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine, data, write, hashed = MemoryEngine(), os.urandom(100_000), MemoryBlobs.write, []
+    key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32} if what == "decrypted" else {}
+    asked = {"ChecksumAlgorithm": "SHA1"} if what == "checksum" else {f"CopySource{one}": key[one] for one in key}
+    with local_gateway(engine) as gateway, closing(make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))) as s3:
+        s3.create_bucket(Bucket="bkt")
+        s3.put_object(Bucket="bkt", Key="k", Body=data, ChecksumAlgorithm="CRC32", **key)
+        if what == "parts":
+            s3.put_object(Bucket="bkt", Key="k", Body=b"more", WriteOffsetBytes=len(data), ChecksumAlgorithm="CRC32")
+            data += b"more"
+        monkeypatch.setattr(MemoryBlobs, "write", lambda *all, **how: hashed.append(how) or write(*all, **how))
+        s3.copy_object(Bucket="bkt", Key="to", CopySource="bkt/k", **asked)
+        got = s3.get_object(Bucket="bkt", Key="to", ChecksumMode="ENABLED")
+        assert got["Body"].read() == data  # which verifies the checksum
+    assert got["ETag"] == f'"{hashlib.md5(data).hexdigest()}"' and hashed == [{"hashed": is_hashed}]
+    assert {name for name in got if name.startswith("Checksum")} == {
+        "ChecksumSHA1" if what == "checksum" else "ChecksumCRC32",
+        "ChecksumType",
+    }
 
 
 def test_a_copy_can_replace_the_headers_even_of_itself(s3: Any, bucket: str) -> None:
