@@ -1,8 +1,9 @@
-"""One client lists a whole bucket, or empties it by DeleteObjects, on each server: entries a second.
+"""One client lists a whole bucket, walks it folder by folder, or empties it by DeleteObjects: entries a second.
 
 Such work mostly meets old keys, and a gateway of objstore is much faster with those that it has just written. So it is
 started anew after each bucket is filled; our nodes, and all rivals, keep what they have in memory. A bucket has 1,000
-entries for each of --seconds: objects, or two versions of half as many. In brackets: milliseconds of CPU for each.
+entries for each of --seconds: objects, or two versions of half as many. Ten keys share a folder, and ten folders the
+next. In brackets: milliseconds of CPU for each entry.
 Only the time of the requests counts, not that in which the client reads their answers.
 """
 
@@ -31,6 +32,7 @@ from objstore.model.limits import DELETES_MAX, KIB
 from objstore.testing.s3client import S3Client, S3Error
 
 ROWS = [Row(f"{verb} {what}", KIB, 1) for what in ("objects", "versions") for verb in ("list", "delete")]
+ROWS.insert(1, Row("walk objects", KIB, 1))
 WRITERS = 16
 TIMEOUT_S = 180.0  # Garage takes 20 s and more to delete 1,000 keys
 WITHOUT_VERSIONS = ("garage",)
@@ -60,14 +62,19 @@ class Bucket:
     def fill(self, count: int, size: int) -> None:
         keys, data = count // 2 if self._is_versioned else count, secrets.token_bytes(size)
         with ThreadPoolExecutor(WRITERS) as pool:
-            list(pool.map(lambda at: self._client.put(self._name, f"{at % keys:08}", data), range(count)))
+            list(pool.map(lambda at: self._client.put(self._name, _key(at % keys), data), range(count)))
 
-    def entries(self) -> list[Element]:
+    def entries(self, folder: str | None = None) -> list[Element]:
+        """`folder`: those under it, by a list for each folder."""
         query, kind = ({"versions": ""}, "Version") if self._is_versioned else ({"list-type": "2"}, "Contents")
+        if folder is not None:
+            query |= {"prefix": folder, "delimiter": "/"}
         found: list[Element] = []
         while True:
             page = fromstring(self.ask("GET", query))
             found += page.findall("{*}" + kind)
+            for below in page.iterfind("{*}CommonPrefixes/{*}Prefix"):
+                found += self.entries(below.text)
             if page.findtext("{*}IsTruncated") != "true":
                 return found
             query |= {name: text for told, name in _NEXT.items() if (text := page.findtext("{*}" + told))}
@@ -89,6 +96,10 @@ class Bucket:
         return answer.body
 
 
+def _key(number: int) -> str:
+    return f"{number // 100:06}/{number // 10 % 10}/{number % 10}"
+
+
 async def _round(server: Server, row: Row, count: int) -> Round:
     at, (verb, what) = server.endpoint, row.operation.split()
     with closing(
@@ -105,7 +116,7 @@ async def _round(server: Server, row: Row, count: int) -> Round:
         if verb == "delete":
             bucket.delete(entries)
         else:
-            entries = bucket.entries()
+            entries = bucket.entries("" if verb == "walk" else None)
         meter.look()
         found = Round(count / bucket.waited_s, 1000 * meter.cpu_s / count)
         if len(entries) != count or (verb == "delete" and bucket.entries()):

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from objstore.engine.adopting import Adoption
 from objstore.engine.append import Appends
 from objstore.engine.buckets import Buckets
+from objstore.engine.folders import Folders
 from objstore.engine.listed import Listed
 from objstore.engine.lists import Lists
 from objstore.engine.metering import Guarded, Metered
@@ -58,7 +59,8 @@ class Operations:
         keys = ObjectKeys(metered, registers, clock)
         self._objects = objects = Objects(metered, keys, self._buckets, writer, reader, clock, random)
         appends = Appends(keys, self._buckets, objects, writer)
-        lists = Lists(registers, self._buckets)
+        self._folders = Folders(registers, registers.still)
+        lists = Lists(registers, self._buckets, self._folders)
         self._walks = Walks(registers)
         watching = Watching(registers, self._buckets, self._walks)
         uploads = Uploads(registers, self._buckets)
@@ -140,6 +142,7 @@ class Engine(Operations):
     async def close(self) -> None:
         await self._reachability.close()
         await self._walks.close()
+        await self._folders.close()
         await self.registers.close()
         await self._writer.close()
         await self._reader.close()

@@ -40,7 +40,7 @@ class Known:
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max = bytes_max
-        self._partitions: dict[_Key, _Partition] = {}  # those used last come last
+        self._partitions: dict[_Key, Stretches] = {}  # those used last come last
         self._bytes = 0
 
     def find(
@@ -101,10 +101,10 @@ class Known:
             held = self._partitions.pop(key, None)
             self._bytes -= held.bytes if held else 0
             if held is None or held.whole != page.whole:
-                held = _Partition(page.whole)
+                held = Stretches(page.whole)
                 held.bytes += len(rollup.delimiter)
             elif not is_busy:
-                held.add(starts[partition], after(page) or end or _LAST, page)
+                held.add(starts[partition], after(page) or end, page)
             self._bytes += held.bytes
             self._partitions[key] = held
         self._make_room()
@@ -142,7 +142,7 @@ class Known:
         held = self._partitions.get(sequel.key)
         if held is not None and held.awaits is sequel and page.whole == held.whole:
             self._bytes -= held.bytes
-            held.add(sequel.start, after(page) or sequel.end or _LAST, page)
+            held.add(sequel.start, after(page) or sequel.end, page)
             self._bytes += held.bytes
             held.awaits = None
             self._make_room()
@@ -155,7 +155,7 @@ class Known:
         return key not in self._partitions or self._partitions[key].whole != page.whole
 
 
-class _Partition:
+class Stretches:
     """Names in their order, and the ranges (from `starts[i]`, below `untils[i]`) in which these are all there are."""
 
     def __init__(self, whole: bytes) -> None:
@@ -195,6 +195,8 @@ class _Partition:
         return bisect_left(self._names, name)
 
     def add(self, start: bytes, until: bytes, page: Page) -> None:
+        """`until` b"": no end."""
+        until = until or _LAST
         rows = slice(bisect_left(self._names, start), bisect_left(self._names, until))
         self.bytes += _size(page.names, page.listings) - _size(self._names[rows], self._listings[rows])
         self._names[rows], self._listings[rows] = page.names, page.listings

@@ -48,7 +48,38 @@ class Rows(NamedTuple):
     listings: list[bytes]
 
 
-class BucketScan:
+class RowScan:
+    """A cursor over these rows."""
+
+    def __init__(self, rows: Rows) -> None:
+        self._ready = rows
+        self._at = 0  # of the next one in `_ready`
+
+    async def next(self) -> Pair | None:
+        """The next visible pair, or None at the end."""
+        if self._at == len(self._ready.names):
+            self._ready, self._at = await self._more(), 0
+            if not self._ready.names:
+                return None
+        at = self._at
+        self._at += 1
+        return self._ready.names[at], self._ready.listings[at]
+
+    async def batch(self) -> Rows:
+        """As many of the next visible pairs as are known; none at the end."""
+        ready = Rows(self._ready.names[self._at :], self._ready.listings[self._at :])
+        self._ready, self._at = Rows([], []), 0
+        return ready if ready.names else await self._more()
+
+    def skip_to(self, name: bytes) -> None:
+        """Go on at the first name >= `name`."""
+        self._at = bisect_left(self._ready.names, name, self._at)
+
+    async def _more(self) -> Rows:
+        return Rows([], [])
+
+
+class BucketScan(RowScan):
     """A cursor over the visible registers of one bucket and space, in byte order of their names."""
 
     def __init__(
@@ -67,6 +98,7 @@ class BucketScan:
         still: Still | None = None,
     ) -> None:
         """`among`: the partitions that may have something in this range."""
+        super().__init__(Rows([], []))
         partitions = peers.topology.partitions_of(bucket)
         self._peers = peers
         self._shards = sum([partitions[partition] for partition in among]) or 1
@@ -78,33 +110,14 @@ class BucketScan:
         self._given = 0  # pairs, so far
         self._tombstones = 0  # that took the room of keys in pages
         self._parts = [_PartitionScan(read, peers, self._range, partition, start) for partition in among]
-        self._ready = Rows([], [])
-        self._at = 0  # of the next one in `_ready`
-
-    async def next(self) -> Pair | None:
-        """The next visible pair, or None at the end."""
-        if self._at == len(self._ready.names):
-            self._ready, self._at = await self._merge(), 0
-            if not self._ready.names:
-                return None
-        at = self._at
-        self._at += 1
-        return self._ready.names[at], self._ready.listings[at]
-
-    async def batch(self) -> Rows:
-        """As many of the next visible pairs as are known; none at the end."""
-        ready = Rows(self._ready.names[self._at :], self._ready.listings[self._at :])
-        self._ready, self._at = Rows([], []), 0
-        return ready if ready.names else await self._merge()
 
     def skip_to(self, name: bytes) -> None:
-        """Go on at the first name >= `name`."""
-        self._at = bisect_left(self._ready.names, name, self._at)
+        super().skip_to(name)
         if self._at == len(self._ready.names):  # else all that the partitions still have lies behind it
             for part in self._parts:
                 part.skip_to(name)
 
-    async def _merge(self) -> Rows:
+    async def _more(self) -> Rows:
         """The names below all that is not read yet, once there are any; none at the end."""
         found: dict[bytes, bytes] = {}
         while not found:

@@ -10,8 +10,9 @@ from bisect import bisect_left
 from itertools import compress, dropwhile
 
 from objstore.engine.buckets import Buckets
+from objstore.engine.folders import Folders
 from objstore.engine.keystate import NULL, shown_checksum, shown_id, state_of
-from objstore.engine.listing import Rows
+from objstore.engine.listing import MANY, Rows, RowScan
 from objstore.engine.many import READS_AT_ONCE, bodies_of
 from objstore.engine.types import ObjectPage, VersionEntry, VersionPage
 from objstore.engine.uses import Scan, Scanning
@@ -26,9 +27,10 @@ _END = "end"  # in a marker: no version of the key follows
 
 
 class Lists:
-    def __init__(self, registers: Scanning, buckets: Buckets) -> None:
+    def __init__(self, registers: Scanning, buckets: Buckets, folders: Folders | None = None) -> None:
         self._registers = registers
         self._buckets = buckets
+        self._folders = folders
 
     async def objects(
         self,
@@ -41,9 +43,11 @@ class Lists:
     ) -> ObjectPage:
         lead, start, rollup = prefix.encode(), after.encode(), _rollup(prefix, delimiter)
         first = max(lead, _after_token(start, lead, rollup)) if start else lead
-        _, page = await self._buckets.reading(
-            bucket_name, lambda bucket: _page(self._scan(bucket, first, lead, limit, rollup), limit, rollup)
-        )
+
+        async def read(bucket: BucketId) -> ObjectPage:
+            return await _page(await self._scan(bucket, first, lead, limit, rollup), limit, rollup)
+
+        _, page = await self._buckets.reading(bucket_name, read)
         return page
 
     async def versions(
@@ -65,15 +69,20 @@ class Lists:
             first = max(lead, start if after_version else _after_token(start, lead, rollup))
 
         async def read(bucket: BucketId) -> VersionPage:
-            scan = self._scan(bucket, first, lead, limit, rollup)
+            scan = await self._scan(bucket, first, lead, limit, rollup)
             return await self._version_page(scan, bucket, limit, rollup, start, after_version)
 
         _, page = await self._buckets.reading(bucket_name, read)
         return page
 
-    def _scan(self, bucket: BucketId, first: bytes, lead: bytes, limit: int, rollup: Rollup) -> Scan:
+    async def _scan(self, bucket: BucketId, first: bytes, lead: bytes, limit: int, rollup: Rollup) -> Scan:
         end = after_prefix(lead)
-        return self._registers.scan(bucket, Space.OBJECT, start=first, end=end, expect=limit + 1, rollup=rollup)
+        rows = self._folders.find(bucket, lead, end) if self._folders is not None and lead and first == lead else None
+        if rows is None:
+            return self._registers.scan(bucket, Space.OBJECT, start=first, end=end, expect=limit + 1, rollup=rollup)
+        if len(rows.names) >= MANY:
+            await self._registers.admission.stile.cross()
+        return RowScan(rows)
 
     async def _version_page(
         self, scan: Scan, bucket: BucketId, limit: int, rollup: Rollup, start: bytes, after_version: str

@@ -32,6 +32,7 @@ LIST_WORTH: Final = 8  # ... a look of a list counts as so many
 SLOW_S: Final = 10.0  # for which others tell in place of one who was late
 TOLD_BY_ONE: Final = 5  # partitions
 PAUSE_S: Final = TRUSTED_S / 2  # between polls, so that the next is there before the last has run out
+BOARDS_S: Final = 0.01  # in which nodes of this machine hand theirs over
 
 _Majorities = Mapping[int, tuple[NodeId, ...]]  # by partition
 
@@ -58,6 +59,7 @@ class _Bucket:
     poll: Poll | None = None
     asked_at: float = -inf
     is_asking: bool = False
+    lacks_boards: bool = False  # at the last try
     wanted: int = 0  # in reads,
     wanted_since: float = -inf
 
@@ -72,9 +74,9 @@ class Still:
         self._buckets: dict[tuple[BucketId, Space], _Bucket] = {}
         self._slow_until: dict[NodeId, float] = {}
 
-    def of_bucket(self, bucket: BucketId, space: Space) -> Poll | None:
+    def of_bucket(self, bucket: BucketId, space: Space, worth: int = LIST_WORTH) -> Poll | None:
         """One that `holds` now."""
-        poll = self._last(bucket, space, LIST_WORTH)
+        poll = self._last(bucket, space, worth)
         return poll if poll is not None and self.holds(poll) else None
 
     def is_polled(self, bucket: BucketId, space: Space) -> bool:
@@ -133,7 +135,11 @@ class Still:
                 asks.setdefault(node, []).append(PageAsk(partition, views[partition].tag, b"", False, False))
         if not asks.keys() <= self._boards.living().keys():
             self._boards.look_for(asks)
+            if not known.lacks_boards:  # else they are not of this machine
+                known.asked_at -= PAUSE_S - BOARDS_S
+            known.lacks_boards = True
             return
+        known.lacks_boards = False
         slot = slot_of_space(RegisterKey(bucket, space, b"").pack())
         quick = {node for node in asks if self._slow_until.get(node, -inf) <= known.asked_at}
         tellers = _tellers({p: tuple(filter(quick.__contains__, nodes)) or nodes for p, nodes in majorities.items()})

@@ -381,6 +381,13 @@ CANARIES = (
         "INV-32: a list that was kept before a write is sent after the next poll",
     ),
     Canary(
+        "folders of other digests",
+        "objstore.engine.folders",
+        (Edit("elif known.rows.whole != poll.contents:", "elif False:"),),
+        "ambush still",
+        "INV-32: rows that were read ahead before a write are listed after the next poll",
+    ),
+    Canary(
         "board of another life",
         "objstore.register.board",
         (Edit(" <= mark <= board[_NOW]", " <= mark"),),
