@@ -11,7 +11,6 @@ count only while it holds still with the same (INV-32).
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Final
@@ -42,13 +41,13 @@ class _Bucket:
     patience: int = PATIENCE_MIN
     read: int = ROWS_MIN  # rows that were asked for the last time; and lists since then:
     hits: int = 0
-    misses: int = 0
+    misses: int = 0  # below 0: it has failed, and so many are to pass whatever the hits
 
     def rows_due(self) -> int:
         """After a list that was not in the rows: how many to read now."""
         self.misses += 1
         has_paid = self.hits * ROWS_PER_LIST > self.read
-        if not has_paid and self.misses < self.patience:
+        if self.misses < (1 if has_paid else self.patience):
             return 0
         self.patience = PATIENCE_MIN if has_paid else min(2 * self.patience, PATIENCE_MAX)
         self.read = min(2 * self.read, ROWS_MAX) if has_paid else ROWS_MIN
@@ -110,7 +109,7 @@ class Folders:
     async def _read(self, bucket: BucketId, poll: Poll, start: bytes, end: bytes, count: int) -> None:
         """Some `count` rows, or as many as come in time. Each batch serves lists at once."""
         scan = self._registers.scan(bucket, Space.OBJECT, start=start, end=end, expect=LIST_PAGE_MAX)
-        with suppress(ObjstoreError, TimeoutError):
+        try:
             async with asyncio.timeout(READ_S_MAX):
                 while count > 0:
                     names, listings = await scan.batch()
@@ -121,3 +120,6 @@ class Folders:
                     rows.add(start, after(page) or end, page)
                     self._bytes += rows.bytes
                     start, count = after(page), count - len(names) if names else 0
+        except (ObjstoreError, TimeoutError):
+            if known := self._buckets.get(bucket):
+                known.misses = -PATIENCE_MAX

@@ -23,9 +23,10 @@ PATHS = [bytes(letters) for depth in range(1, 6) for letters in product(b"ab/", 
 class Bucket:
     """As `Registers` and `Still`: it holds still, and its scans give a few rows at a time, or fail."""
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, failing: float = 0.1) -> None:
         self.names = sorted(random.sample(PATHS, 120))
         self._random = random
+        self._failing = failing
 
     def between(self, start: bytes, end: bytes) -> list[bytes]:
         return [name for name in self.names if start <= name and (name < end or not end)]
@@ -41,7 +42,7 @@ class Bucket:
 
         async def batch() -> Rows:
             await asyncio.sleep(0)
-            if self._random.random() < 0.1:
+            if self._random.random() < self._failing:
                 raise QuorumLost("no")
             names = [left.pop(0) for _ in left[: self._random.randint(1, 5)]]
             return Rows(names, [name.upper() for name in names])
@@ -66,4 +67,25 @@ def test_a_folder_is_found_whole_or_not_at_all(seed: int, monkeypatch: pytest.Mo
 
     monkeypatch.setattr(folders, "ROWS_MIN", 8)
     monkeypatch.setattr(folders, "ROWS_MAX", 16)
+    monkeypatch.setattr(folders, "PATIENCE_MAX", 8)
     assert asyncio.run(main()) > 500
+
+
+def test_a_read_that_fails_is_not_begun_again_and_again_for_the_hits_on_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> int:
+        bucket, hits = Bucket(Random(1), failing=0), 0
+        ahead = folders.Folders(cast(Any, bucket), cast(Any, bucket))
+        for _ in range(100):
+            ahead.find(BUCKET, b"b", b"c")
+            await asyncio.sleep(0)
+        monkeypatch.setattr(bucket, "scan", lambda *what, **how: scans.append(how) or SimpleNamespace(batch=never))
+        for prefix in [b"b", b"a"] * folders.PATIENCE_MAX:
+            hits += ahead.find(BUCKET, prefix, after_prefix(prefix)) is not None
+            await asyncio.sleep(0)
+        return hits
+
+    async def never() -> Rows:
+        raise TimeoutError
+
+    scans: list[object] = []
+    assert asyncio.run(main()) == folders.PATIENCE_MAX and len(scans) == 1
