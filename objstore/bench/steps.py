@@ -18,6 +18,7 @@ from objstore.bench.presign import COPY_SOURCE
 MIXED = {"get": 45, "head": 30, "put": 15, "delete": 10}  # of 100
 JOINED_BYTES_MAX = 64 * 1024  # of a body that goes out together with its head
 REMEMBERED = 100_000
+COPIES = "-copies/"  # sorts before all other keys, so later phases list none of them
 ROOT_BYTES = 1024  # of a document, within which its root element begins
 _LISTED = {"list": b"<Key>", "folders": b"<CommonPrefixes>"}
 
@@ -164,7 +165,7 @@ class Steps:
             case "multipart":
                 self._begin(found, upload(size))
             case "copy":
-                found.key = self._beside(key)
+                found.key = COPIES + self._beside(key)
                 self._begin(found, copy(self._path(key)))
             case "get":
                 found.head = self._read("GET", key)

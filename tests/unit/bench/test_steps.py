@@ -39,6 +39,13 @@ def test_no_more_objects_are_replaced_than_were_asked_for_and_none_is_added(prep
     assert all(request.head.startswith(b"PUT ") and request.size == 20_000 for request in asked)
 
 
+def test_each_copy_has_a_new_key_that_no_list_comes_to() -> None:
+    found = steps(operation="copy")
+    asked = [request for _ in range(100) if (request := found.next())]
+    assert len({request.key for request in asked}) == 100 and max(request.key for request in asked) < key_of(0, 0)
+    assert all(b"\r\nx-amz-copy-source: /bucket/20000/0" in request.head for request in asked)
+
+
 @pytest.mark.parametrize("operation", ["degraded", "repair"])
 def test_degraded_ones_are_gets(operation: str) -> None:
     request = steps(operation=operation).next()
