@@ -137,9 +137,9 @@ async def measure(servers: Sequence[Server], row: Row, seconds: float, rounds: i
     return found
 
 
-def table(found: Mapping[str, Mapping[str, Sequence[Round]]]) -> list[str]:
+def table(found: Mapping[str, Mapping[str, Sequence[Round]]], unit: str = "entries/s") -> list[str]:
     """`found`: by the name of a row, and of a server."""
-    head = ["entries/s (ms CPU)", *next(iter(found.values()))]
+    head = [f"{unit} (ms CPU)", *next(iter(found.values()))]
     return aligned([head, *[[row, *map(_cell, its.values())] for row, its in found.items()]])
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from contextlib import aclosing
 
 from aiohttp import StreamReader, web
@@ -17,6 +17,7 @@ from gateway.coming import Coming, PlainBody
 from gateway.handlers.call import Call, Trace
 from gateway.intake import Intake, Lender, patience
 from gateway.s3.errors import S3Error
+from gateway.s3.forecast import Forecast
 from gateway.s3.payload import Payload, read_small_body
 from gateway.settings import GatewaySettings
 from objstore.engine.exact import Filling
@@ -27,8 +28,9 @@ from objstore.ports import Buffer
 INTAKE_BYTES_MIN = 128 << 10  # less is not worth taking the socket from its parser
 BUFFER_BYTES = 512 << 10  # of a body that is being read, in memory before its handler has it
 PASSED_BYTES_MAX = 2 * PUT_SIZE_MAX  # of the longest body with its frames
+_FIRST_BYTES = 256  # that an intake reads for the decoder: with these it is behind the next frame
 _THREAD_BYTES_MIN = 128 << 10  # of which a SHA is worth a thread
-_TURN_BYTES = 1 << 20  # are hashed before others get a turn
+_TURN_BYTES = 1 << 20  # are fed before others get a turn
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
@@ -91,9 +93,14 @@ class _LargeUpload(Filling):
         self._intake: Intake | None = None
         self._parsed = received(call)
         self._pieces: deque[memoryview] = deque()  # no generator of its own: that is a cycle, with all these buffers
-        self._feeding: asyncio.Future[None] | None = None
+        self._feeding: asyncio.Future[int] | None = None
+        self._forecast: Forecast | None = None  # from one fill to the next: the payload may be behind them
+        self._has_erred = False  # a forecast has: there is no other
+        self._unfed: memoryview | None = None  # of what was received by that one
+        self._buffer_bytes = _FIRST_BYTES
 
     async def __anext__(self) -> Buffer:
+        self._forecast = None
         if self._feeding is not None:
             await self._feeding
         while not self._pieces:
@@ -101,41 +108,49 @@ class _LargeUpload(Filling):
         return self._pieces.popleft()
 
     def can_fill(self, length: int) -> bool:
-        intake = None if self._payload.is_framed else self._borrowed()
-        return intake is not None and length <= intake.left
+        if self._pieces or self._has_erred or (intake := self._borrowed()) is None:
+            return False
+        self._forecast = self._forecast or self._payload.forecast()
+        return self._forecast is not None and self._forecast.fits(length, intake.left)
 
-    async def fill(self, places: Sequence[memoryview]) -> None:
-        await self._receive(places)
+    async def fill(self, places: Sequence[memoryview]) -> bool:
+        assert self._forecast is not None
+        buffers = self._forecast.spread(places)
+        await self._receive(buffers)
         if self._feeding is not None:
             await self._feeding
+        if not self._forecast.has_held():
+            self._unfed = memoryview(b"".join(buffers))
+            self._has_erred = True
+            return False
+        steps = self._payload.feed_foreseen(buffers, places)
         if self._is_slow(sum(map(len, places))):
-            self._feeding = asyncio.get_running_loop().run_in_executor(None, self._feed, places)
-            return
-        fed = 0
-        for place in places:
-            self._payload.feed(place)
-            if (fed := fed + len(place)) > _TURN_BYTES:
-                fed = 0
-                await asyncio.sleep(0)
-
-    def _feed(self, places: Sequence[memoryview]) -> None:
-        for place in places:
-            self._payload.feed(place)
+            self._feeding = asyncio.get_running_loop().run_in_executor(None, sum, steps)
+        else:
+            await _in_turns(steps)
+        return True
 
     async def _more(self) -> list[memoryview]:
         payload = self._payload
+        if self._unfed is not None:  # not all at once: chunks of one byte would be millions of views
+            buffer, self._unfed = self._unfed[:BUFFER_BYTES], self._unfed[BUFFER_BYTES:] or None
+            return await self._fed(buffer)
         if (intake := self._borrowed()) is None and (data := await anext(self._parsed, None)):
             return payload.feed(data)  # in no thread: the parser would read on, and never be drained
         await self._parsed.aclose()
         if intake is not None and intake.left:
-            buffer = memoryview(fresh_buffer(min(intake.left, BUFFER_BYTES)))
+            buffer = memoryview(fresh_buffer(min(intake.left, self._buffer_bytes)))
+            self._buffer_bytes = BUFFER_BYTES
             await self._receive([buffer])
-            if self._is_slow(len(buffer)):
-                return await asyncio.get_running_loop().run_in_executor(None, payload.feed, buffer)
-            return payload.feed(buffer)
+            return await self._fed(buffer)
         if payload.is_whole:
             payload.check_hash()
         raise StopAsyncIteration
+
+    async def _fed(self, buffer: memoryview) -> list[memoryview]:
+        if self._is_slow(len(buffer)):
+            return await asyncio.get_running_loop().run_in_executor(None, self._payload.feed, buffer)
+        return self._payload.feed(buffer)
 
     def _is_slow(self, length: int) -> bool:
         return length >= _THREAD_BYTES_MIN and self._payload.takes_sha
@@ -159,6 +174,14 @@ class _LargeUpload(Filling):
             raise S3Error("IncompleteBody") from error
         finally:
             self._call.trace.bytes_in = self._length - self._intake.left
+
+
+async def _in_turns(steps: Iterator[int]) -> None:
+    done = 0
+    for length in steps:
+        if (done := done + length) > _TURN_BYTES:
+            done = 0
+            await asyncio.sleep(0)
 
 
 async def read_document(call: Call, *, has_checksum: bool = True) -> bytes:

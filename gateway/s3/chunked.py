@@ -12,10 +12,11 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable
-from enum import Enum, auto
+from enum import IntEnum, auto
 
 from gateway.s3.canonical import signed_by
 from gateway.s3.errors import S3Error
+from gateway.s3.forecast import CHUNK_BYTES_MIN, Forecast
 from gateway.s3.sigv4 import EMPTY_SHA256, Auth, PayloadMode
 
 Buffer = bytes | bytearray | memoryview
@@ -36,7 +37,7 @@ def _malformed(hint: str) -> S3Error:
     return S3Error("MalformedTrailerError", extra={"Hint": hint})
 
 
-class _State(Enum):
+class _State(IntEnum):  # whose hash is not made in Python
     HEADER = auto()  # a chunk header line
     DATA = auto()
     DATA_END = auto()  # the empty line after the data of a chunk
@@ -54,13 +55,14 @@ class ChunkDecoder:
         assert mode.chunked and (mode.trailer or not trailer_names)
         self.trailers: dict[str, str] = {}
         self._mode = mode
+        self._is_signed = mode.signed  # asked several times for each chunk
         self._auth = auth
         self._remaining = decoded_length
         self._length = decoded_length
         self._trailer_names = trailer_names
         self._state = _State.HEADER
         self._line = bytearray()  # of an unfinished line
-        self._chunk_left = 0
+        self._chunk_size = self._chunk_left = 0
         self._hash = hashlib.sha256()
         self._claimed = ""  # signature of the chunk that is being read
         self._previous = auth.signature
@@ -88,6 +90,12 @@ class ChunkDecoder:
                 at += self._read_line(view[at : at + LINE_BYTES_MAX])
         return released
 
+    def forecast(self) -> Forecast | None:
+        """Of what is to be fed next. None: it stands in a frame, or chunks are short."""
+        if self._state not in (_State.DATA, _State.DATA_END) or self._line or self._chunk_size < CHUNK_BYTES_MIN:
+            return None
+        return Forecast(self._chunk_size, self._chunk_left, self._remaining, is_signed=self._is_signed)
+
     def finish(self) -> None:
         """The body has ended here. S3Error unless it was whole and everything in it verified."""
         if self._state is _State.TRAILER and not self._line and not self._mode.trailer:
@@ -99,7 +107,7 @@ class ChunkDecoder:
             raise _broken(f"It ended within a chunk, after {got} of {self._length} bytes.")
 
     def _take(self, piece: memoryview) -> None:
-        if self._mode.signed:
+        if self._is_signed:
             self._hash.update(piece)
         self._chunk_left -= len(piece)
         self._remaining -= len(piece)
@@ -121,18 +129,18 @@ class ChunkDecoder:
         return len(taken)
 
     def _chunk_header(self, line: bytes) -> None:
-        pattern = _SIGNED_HEADER if self._mode.signed else _PLAIN_HEADER
+        pattern = _SIGNED_HEADER if self._is_signed else _PLAIN_HEADER
         found = pattern.fullmatch(line.removesuffix(b"\r\n"))
         if not found:
-            form = "size;chunk-signature=..." if self._mode.signed else "size"
+            form = "size;chunk-signature=..." if self._is_signed else "size"
             raise _broken(f"A chunk header is not of the form {form} that {self._mode.value} needs.")
         size = int(found[1], 16)
         if size > self._remaining:
             announced = f"x-amz-decoded-content-length announces {self._length}"
             raise _broken(f"It has more bytes than {announced}.")
-        self._claimed = found[2].decode("ascii") if self._mode.signed else ""
+        self._claimed = found[2].decode("ascii") if self._is_signed else ""
         if size:
-            self._chunk_left = size
+            self._chunk_size = self._chunk_left = size
             self._state = _State.DATA
             return
         if self._remaining:
@@ -148,7 +156,7 @@ class ChunkDecoder:
         self._state = _State.HEADER
 
     def _verify_chunk(self) -> None:
-        if not self._mode.signed:
+        if not self._is_signed:
             return
         digest = self._hash.hexdigest()
         self._verify("AWS4-HMAC-SHA256-PAYLOAD", f"{EMPTY_SHA256}\n{digest}", self._claimed, "a chunk")
@@ -175,7 +183,7 @@ class ChunkDecoder:
         if not found or not self._mode.trailer or len(self.trailers) >= TRAILERS_MAX:
             raise _malformed("The body goes on after its last chunk with something unannounced.")
         name, value = found[1].lower(), found[2].strip()
-        if name == _SIGNATURE_TRAILER and self._mode.signed:
+        if name == _SIGNATURE_TRAILER and self._is_signed:
             self._trailer_signature = value
         elif name in self._trailer_names and name not in self.trailers:
             self.trailers[name] = value
@@ -183,7 +191,7 @@ class ChunkDecoder:
             raise _malformed(f"{name} is not announced by x-amz-trailer, or came twice.")
 
     def _trailers_complete(self) -> bool:
-        signed = bool(self._trailer_signature) or not (self._mode.signed and self._mode.trailer)
+        signed = bool(self._trailer_signature) or not (self._is_signed and self._mode.trailer)
         return signed and self.trailers.keys() == self._trailer_names
 
     def _end_of_trailers(self) -> None:

@@ -12,12 +12,13 @@ import base64
 import binascii
 import hashlib
 import hmac
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from gateway.s3 import checksums
 from gateway.s3.checksums import Buffer
 from gateway.s3.chunked import ChunkDecoder
 from gateway.s3.errors import S3Error
+from gateway.s3.forecast import Forecast
 from gateway.s3.metadata import content_codings
 from gateway.s3.sigv4 import Auth, PayloadMode
 from objstore.model.limits import PUT_SIZE_MAX, XML_BODY_BYTES_MAX
@@ -80,12 +81,25 @@ class Payload:
         """Object bytes contained in `data`, as views of it."""
         pieces = self._decoder.feed(data) if self._decoder else [memoryview(data)]
         for piece in pieces:
-            self._received += len(piece)
-            if self._received > self.length:
-                raise self._wrong_length()
-            for update in self._updates:
-                update(piece)
+            self._take(piece)
         return pieces
+
+    def feed_foreseen(self, buffers: Sequence[memoryview], places: Sequence[memoryview]) -> Iterator[int]:
+        """As `feed` of each of the buffers of a forecast that has held; in steps, and how many bytes each was of."""
+        if self._decoder:
+            for buffer in buffers:
+                self._decoder.feed(buffer)
+                yield len(buffer)
+        for place in places:  # longer than chunks, and each update hands the GIL over
+            self._take(place)
+            yield len(place)
+
+    def _take(self, piece: memoryview) -> None:
+        self._received += len(piece)
+        if self._received > self.length:
+            raise self._wrong_length()
+        for update in self._updates:
+            update(piece)
 
     def finish(self) -> dict[str, str]:
         """Verifies all; the checksum headers to store with the object, to answer with, or {}.
@@ -101,10 +115,10 @@ class Payload:
             raise _wrong_md5(self._md5_expected or b"", self._md5.digest())
         return self._finish_checksum()
 
-    @property
-    def is_framed(self) -> bool:
-        """What is fed is more than the bytes of the object."""
-        return self._decoder is not None
+    def forecast(self) -> Forecast | None:
+        """Of what is to be fed next. None: there is none at this point."""
+        left = self.length - self._received
+        return self._decoder.forecast() if self._decoder else Forecast(self.length, left, left)
 
     @property
     def takes_sha(self) -> bool:

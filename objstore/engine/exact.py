@@ -18,8 +18,9 @@ class Filling(AsyncIterator[Buffer]):
         """Whether `fill` would take so many bytes now."""
 
     @abstractmethod
-    async def fill(self, places: Sequence[memoryview]) -> None:
-        """All of them, one after the other. Raises what asking for a chunk would.
+    async def fill(self, places: Sequence[memoryview]) -> bool:
+        """All of them, one after the other. False: what is in them is of no use, and these bytes will come as chunks.
+        Raises what asking for a chunk would.
 
         It may go on reading them until the body has ended: they must not be written to again."""
 
@@ -77,9 +78,9 @@ class ExactReader:
                 if step < len(place):
                     empty.append(place[step:])
             elif isinstance(body, Filling) and body.can_fill(end - self.taken):
-                await body.fill(empty[::-1])
-                self.taken = end
-                return
+                if await body.fill(empty[::-1]):
+                    self.taken = end
+                    return
             elif (chunk := await anext(body, None)) is not None:
                 self._rest = memoryview(chunk)
             else:

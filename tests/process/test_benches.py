@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from bench import bulk, choices, idle, neighbours, network, profile, repair, rivals, scale, targets
+from bench import bulk, choices, idle, neighbours, network, profile, repair, rivals, scale, signed, targets
 from tests.process.machine import own_network
 
 SHORT = ["--seconds", "1", "--rounds", "1"]
@@ -38,6 +38,13 @@ def test_a_row_is_measured_on_each_server(capsys: pytest.CaptureFixture[str]) ->
     head, row, first, *_ = capsys.readouterr().out.splitlines()
     assert first.startswith("first get 1MiB") and first.count("(") == 2
     assert head.split()[-2:] == ["objstore", "uncached"] and row.startswith("get 1MiB") and row.count("(") == 2
+
+
+@pytest.mark.long
+def test_signed_bodies_are_stored_with_their_md5(capsys: pytest.CaptureFixture[str]) -> None:
+    assert signed.main([*SHORT, "--servers", "objstore", "--only", "16MiB, 4"]) == 0
+    _, hashed, chunked, *_ = capsys.readouterr().out.splitlines()
+    assert hashed.startswith("hashed 16MiB") and chunked.startswith("chunked 16MiB") and "(" in chunked
 
 
 @pytest.mark.long

@@ -10,9 +10,11 @@ import logging
 import random
 import threading
 import time
+from base64 import b64encode
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import accumulate, chain, pairwise, repeat, takewhile
 from typing import Any
+from zlib import crc32
 
 import pytest
 from aiohttp import web
@@ -20,15 +22,18 @@ from aiohttp import web
 from gateway.handlers import bodies
 from gateway.handlers.bodies import INTAKE_BYTES_MIN
 from gateway.intake import Intake
+from gateway.s3.forecast import Forecast
 from gateway.s3.payload import Payload
 from objstore.engine.exact import ExactReader
 from tests.s3.local_gateway import ACCESS_KEY, SECRET_KEY, LocalGateway, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.test_unparsed import eventually
 from tests.s3.wire import Wire
+from tests.unit.gateway_s3.reference_signer import unsigned_body
 
 UNSIGNED = "UNSIGNED-PAYLOAD"
 CHUNKED = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+CRC = "x-amz-checksum-crc32"
 BODY = random.Random(1).randbytes(8 * INTAKE_BYTES_MIN + 3)
 
 
@@ -149,7 +154,7 @@ def test_the_rest_of_a_refused_body_is_no_request(gateway: LocalGateway, fills: 
         wire.send(wire.head("PUT", "/bucket/refused", headers, CHUNKED)[0])
         assert wire.answer().status == 100
         wire.send(body[: -len(hidden)])
-        assert wire.answer().code == "SignatureDoesNotMatch" and fills == [len(body) - len(hidden)]
+        assert wire.answer().code == "SignatureDoesNotMatch" and fills == [bodies._FIRST_BYTES]
         wire.send(hidden)
         assert wire.request("HEAD", "/smuggled").status == 404
 
@@ -187,15 +192,105 @@ def test_a_refused_body_is_not_read_for_ever(gateway: LocalGateway, monkeypatch:
         assert (answer.status, answer.headers["connection"]) == (404, "close")
 
 
-def test_chunks_are_decoded_as_they_are_otherwise(gateway: LocalGateway, fills: list[int]) -> None:
+@pytest.fixture
+def forecasts(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """Bodies are read in four windows of two places. Whether each forecast has held."""
+    fill, has_held, found = ExactReader.fill, Forecast.has_held, []
+
+    async def in_windows(reader: ExactReader, places: Sequence[memoryview]) -> None:
+        (place,) = places
+        for begin, end in pairwise(len(place) * number // 4 for number in range(5)):
+            await fill(reader, [place[begin : begin + 1000], place[begin + 1000 : end]])
+
+    def noting(forecast: Forecast) -> bool:
+        found.append(has_held(forecast))
+        return found[-1]
+
+    monkeypatch.setattr(ExactReader, "fill", in_windows)
+    monkeypatch.setattr(Forecast, "has_held", noting)
+    return found
+
+
+def begin_in_chunks(wire: Wire, key: str, sizes: Sequence[int], *, is_signed: bool = True) -> bytes:
+    """The body that is waited for: BODY in chunks of these sizes, of the last one again and again."""
+    borders = takewhile(len(BODY).__gt__, accumulate(chain(sizes, repeat(sizes[-1])), initial=0))
+    pieces = [BODY[begin:end] for begin, end in pairwise([*borders, len(BODY)])]
+    headers = {"x-amz-decoded-content-length": str(len(BODY)), "expect": "100-continue"}
+    if is_signed:
+        length = sum(len(wire.head("PUT", "/", {})[1].chunk(piece)) for piece in (*pieces, b""))
+        head, signature = wire.head("PUT", f"/bucket/{key}", {**headers, "content-length": str(length)}, CHUNKED)
+        body = b"".join(map(signature.chunk, (*pieces, b"")))
+    else:
+        body = unsigned_body(pieces, {CRC: b64encode(crc32(BODY).to_bytes(4)).decode()})
+        headers |= {"content-length": str(len(body)), "x-amz-trailer": CRC}
+        head, _ = wire.head("PUT", f"/bucket/{key}", headers, "STREAMING-UNSIGNED-PAYLOAD-TRAILER")
+    wire.send(head)
+    assert wire.answer().status == 100
+    return body
+
+
+@pytest.mark.parametrize("is_signed", [True, False])
+@pytest.mark.parametrize(
+    ("sizes", "held"),
+    [
+        ([0x10000], [True] * 4),
+        ([0xABCD], [True] * 4),
+        ([len(BODY)], [True] * 4),
+        ([0x10000] * 9 + [0xFFFF], [True, True, False]),
+        ([0x10000] * 5 + [0x10001], [True, False]),
+        ([0x10000, len(BODY)], [False]),
+        ([0x10000, 100], [False]),
+        ([1000], []),
+    ],
+)
+def test_chunks_go_to_their_places_while_they_are_alike_and_arrive_in_any_case(
+    gateway: LocalGateway, forecasts: list[bool], sizes: list[int], held: list[bool], is_signed: bool
+) -> None:
     with connect(gateway) as wire:
-        pieces = [BODY[at : at + 65536] for at in range(0, len(BODY), 65536)] + [b""]
-        length = sum(len(wire.head("PUT", "/", {})[1].chunk(piece)) for piece in pieces)
-        headers = {"content-length": str(length), "x-amz-decoded-content-length": str(len(BODY))}
-        head, signature = wire.head("PUT", "/bucket/chunks", headers, CHUNKED)
-        wire.send(head + b"".join(map(signature.chunk, pieces)))
-        assert wire.answer().status == 200 and fills
-        assert wire.request("GET", "/bucket/chunks").body == BODY
+        body = begin_in_chunks(wire, "chunks", sizes, is_signed=is_signed)
+        wire.send(body + wire.head("GET", "/bucket/chunks", {})[0])
+        assert wire.answer().status == 200
+        assert wire.answer().body == BODY and forecasts == held
+
+
+def test_what_was_not_foreseen_is_decoded_a_buffer_at_a_time(
+    gateway: LocalGateway, forecasts: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    feed, fed = Payload.feed, []
+
+    def noting(payload: Payload, data: memoryview) -> list[memoryview]:
+        fed.append(len(data))
+        return feed(payload, data)
+
+    with connect(gateway) as wire:
+        monkeypatch.setattr(Payload, "feed", noting)
+        monkeypatch.setattr(bodies, "BUFFER_BYTES", 50_000)
+        wire.send(begin_in_chunks(wire, "tiny", [0x10000, 100]))
+        assert wire.answer().status == 200 and forecasts == [False] and max(fed) == 50_000
+        assert wire.request("GET", "/bucket/tiny").body == BODY
+
+
+@pytest.mark.parametrize(
+    ("is_signed", "before", "code"),
+    [
+        (True, 3, "SignatureDoesNotMatch"),  # in the data of the chunk before
+        (True, 1, "IncompleteBody"),  # the end of its line
+        (True, -30, "SignatureDoesNotMatch"),  # in the signature
+        (False, 3, "BadDigest"),
+    ],
+)
+@pytest.mark.parametrize("chunk", [2, 15])
+def test_what_was_foreseen_is_verified_all_the_same(
+    gateway: LocalGateway, forecasts: list[bool], is_signed: bool, before: int, code: str, chunk: int
+) -> None:
+    with connect(gateway) as wire:
+        body = bytearray(begin_in_chunks(wire, "forged", [0x10000], is_signed=is_signed))
+        at = chunk * (0x10000 + (90 if is_signed else 9)) - before
+        body[at] = ord("1" if body[at] == ord("0") else "0")
+        wire.send(bytes(body))
+        assert wire.answer().code == code and forecasts
+    with connect(gateway) as wire:
+        assert wire.request("HEAD", "/bucket/forged").status == 404
 
 
 @pytest.mark.long
@@ -215,16 +310,16 @@ def test_a_body_that_stops_coming_times_out_and_a_slow_one_does_not(fills: list[
 def test_a_sha_that_takes_long_keeps_only_its_own_upload_waiting(
     gateway: LocalGateway, fills: list[int], is_right: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    feed, stands, go_on = Payload.feed, threading.Event(), threading.Event()
+    take, stands, go_on = Payload._take, threading.Event(), threading.Event()
 
-    def slow(payload: Payload, data: memoryview) -> list[memoryview]:
+    def slow(payload: Payload, data: memoryview) -> None:
         stands.set()
         assert go_on.wait(20)
-        return feed(payload, data)
+        take(payload, data)
 
     key = f"slow-{is_right}"
     with connect(gateway) as wire, connect(gateway) as other:
-        monkeypatch.setattr(Payload, "feed", slow)
+        monkeypatch.setattr(Payload, "_take", slow)
         begin(wire, key, fills, digest=hashlib.sha256(BODY if is_right else b"").hexdigest())
         wire.send(BODY)
         assert stands.wait(20) and other.request("HEAD", f"/bucket/{key}").status == 404
@@ -236,18 +331,18 @@ def test_a_sha_that_takes_long_keeps_only_its_own_upload_waiting(
 def test_places_are_hashed_in_their_order(
     gateway: LocalGateway, fills: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    feed, fill = Payload.feed, ExactReader.fill
+    take, fill = Payload._take, ExactReader.fill
 
-    def first_is_slow(payload: Payload, data: memoryview) -> list[memoryview]:
+    def first_is_slow(payload: Payload, data: memoryview) -> None:
         time.sleep(0.2 if data[:16] == BODY[:16] else 0)
-        return feed(payload, data)
+        take(payload, data)
 
     async def in_windows(reader: ExactReader, places: Sequence[memoryview]) -> None:
         (place,) = places
         for at in range(0, len(place), 4 * INTAKE_BYTES_MIN):
             await fill(reader, [place[at : at + 4 * INTAKE_BYTES_MIN]])
 
-    monkeypatch.setattr(Payload, "feed", first_is_slow)
+    monkeypatch.setattr(Payload, "_take", first_is_slow)
     monkeypatch.setattr(ExactReader, "fill", in_windows)
     with connect(gateway) as wire:
         begin(wire, "k", fills, digest=hashlib.sha256(BODY).hexdigest())

@@ -40,6 +40,7 @@ def test_every_bench_has_its_parameters_here() -> None:
         "bulk",
         "rivals",
         "scale",
+        "signed",
         "targets",
     }  # no benches, and those that start clusters
     assert {path.stem for path in root.glob("*.py")} - others == set(BENCHES)
