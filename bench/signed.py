@@ -1,18 +1,21 @@
-"""PUTs whose bodies are signed, as SDKs send them without TLS; those of other benches take no SHA-256.
+"""PUTs as SDKs send them: signed in their headers, with a proof of the body. Those of other benches are presigned.
 
-*Hashed*: one hash of the whole body, as the AWS CLI, rclone and s5cmd make it. *Chunked*: a signature for each 64 KiB,
-as restic, mc and all else on minio-go do; the SDKs for Java and .NET have somewhat longer chunks.
+*Hashed*: one SHA-256 of the whole body, as the AWS CLI, rclone and s5cmd make it without TLS. *Chunked*: a signature
+for each 64 KiB, as restic does; the SDKs for Java and .NET have somewhat longer chunks. *Streamed*: what is left of an
+upload of boto3 or the AWS CLI behind a proxy that ends TLS: unsigned chunks and a CRC, within chunks of HTTP.
 Each connection sends one request again and again, so the load signs nothing while it is measured, and an object is
 replaced. Every ETag is compared. A cell is PUTs a second, and in brackets the milliseconds of CPU for each.
 """
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import hmac
 import secrets
 import sys
 import time
+import zlib
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -30,8 +33,10 @@ from objstore.bench.model import Endpoint
 from objstore.bench.processes import Meter
 from objstore.model.limits import KIB, MIB
 
-ROWS = [Row(how, *what) for what in ((MIB, 16), (16 * MIB, 1), (16 * MIB, 4)) for how in ("hashed", "chunked")]
-CHUNK = 64 * KIB
+CLAIMS = {"hashed": "", "chunked": PayloadMode.SIGNED_CHUNKS.value, "streamed": PayloadMode.UNSIGNED_TRAILER.value}
+ROWS = [Row(how, *what) for what in ((4 * KIB, 16), (MIB, 16), (16 * MIB, 1), (16 * MIB, 4)) for how in CLAIMS]
+SIGNED_CHUNK, UNSIGNED_CHUNK, HTTP_CHUNK = 64 * KIB, MIB, 128 * KIB
+_CRC = "x-amz-checksum-crc32"
 
 
 class Put(NamedTuple):
@@ -41,14 +46,16 @@ class Put(NamedTuple):
     md5: str
 
 
-def signed(at: Endpoint, path: str, data: bytes, *, is_chunked: bool = False) -> Put:
-    """Good for a quarter of an hour."""
+def signed(at: Endpoint, path: str, data: bytes, how: str = "hashed") -> Put:
+    """`how`: one of CLAIMS. Good for a quarter of an hour."""
     date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     scope, key = f"{date[:8]}/{at.region}/s3/aws4_request", signing_key(at.secret, date[:8], at.region)
-    claim = PayloadMode.SIGNED_CHUNKS.value if is_chunked else hashlib.sha256(data).hexdigest()
+    claim = CLAIMS[how] or hashlib.sha256(data).hexdigest()
     headers = {"host": at.authority, "x-amz-content-sha256": claim, "x-amz-date": date}
-    if is_chunked:
-        headers["x-amz-decoded-content-length"] = str(len(data))
+    if how != "hashed":
+        headers |= {"content-encoding": "aws-chunked", "x-amz-decoded-content-length": str(len(data))}
+    if how == "streamed":
+        headers["x-amz-trailer"] = _CRC
 
     def sign(text: str) -> str:
         return hmac.digest(key, text.encode(), "sha256").hex()
@@ -57,15 +64,27 @@ def signed(at: Endpoint, path: str, data: bytes, *, is_chunked: bool = False) ->
     last = sign(string_to_sign(date, scope, canonical_text("PUT", path, "", headers, names, claim)))
     credential = f"Credential={at.access_key}/{scope},SignedHeaders={';'.join(names)}"
     headers["authorization"] = f"AWS4-HMAC-SHA256 {credential},Signature={last}"
-    md5 = hashlib.md5(data, usedforsecurity=False).hexdigest()
-    if not is_chunked:
-        return Put(path, data, headers, md5)
-    pieces = []
-    for chunk in (*(data[begin : begin + CHUNK] for begin in range(0, len(data), CHUNK)), b""):
-        lines = ("AWS4-HMAC-SHA256-PAYLOAD", date, scope, last, EMPTY_SHA256, hashlib.sha256(chunk).hexdigest())
-        last = sign("\n".join(lines))
-        pieces.append(b"%x;chunk-signature=%b\r\n%b\r\n" % (len(chunk), last.encode(), chunk))
-    return Put(path, b"".join(pieces), headers, md5)
+    body = data
+    if how == "chunked":
+        pieces = []
+        for chunk in (*_cut(data, SIGNED_CHUNK), b""):
+            lines = ("AWS4-HMAC-SHA256-PAYLOAD", date, scope, last, EMPTY_SHA256, hashlib.sha256(chunk).hexdigest())
+            last = sign("\n".join(lines))
+            pieces.append(b"%x;chunk-signature=%b\r\n%b\r\n" % (len(chunk), last.encode(), chunk))
+        body = b"".join(pieces)
+    elif how == "streamed":
+        headers["transfer-encoding"] = "chunked"
+        trailer = b"%b:%b\r\n" % (_CRC.encode(), base64.b64encode(zlib.crc32(data).to_bytes(4)))
+        body = _in_chunks(_in_chunks(data, UNSIGNED_CHUNK, trailer), HTTP_CHUNK)
+    return Put(path, body, headers, hashlib.md5(data, usedforsecurity=False).hexdigest())
+
+
+def _cut(data: bytes, size: int) -> list[bytes]:
+    return [data[begin : begin + size] for begin in range(0, len(data), size)]
+
+
+def _in_chunks(data: bytes, size: int, trailer: bytes = b"") -> bytes:
+    return b"".join(b"%x\r\n%b\r\n" % (len(chunk), chunk) for chunk in _cut(data, size)) + b"0\r\n%b\r\n" % trailer
 
 
 def _repeat(at: Endpoint, put: Put, until: float) -> int:
@@ -88,8 +107,7 @@ def _repeat(at: Endpoint, put: Put, until: float) -> int:
 
 def _round(server: Server, bucket: str, row: Row, seconds: float) -> Round:
     at, data = server.endpoint, secrets.token_bytes(row.size)
-    is_chunked = row.operation == "chunked"
-    puts = [signed(at, f"{bucket}/{number}", data, is_chunked=is_chunked) for number in range(row.connections)]
+    puts = [signed(at, f"{bucket}/{number}", data, row.operation) for number in range(row.connections)]
     meter = Meter(server.pids)
     meter.look()
     began = time.monotonic()

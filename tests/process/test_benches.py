@@ -43,8 +43,8 @@ def test_a_row_is_measured_on_each_server(capsys: pytest.CaptureFixture[str]) ->
 @pytest.mark.long
 def test_signed_bodies_are_stored_with_their_md5(capsys: pytest.CaptureFixture[str]) -> None:
     assert signed.main([*SHORT, "--servers", "objstore", "--only", "16MiB, 4"]) == 0
-    _, hashed, chunked, *_ = capsys.readouterr().out.splitlines()
-    assert hashed.startswith("hashed 16MiB") and chunked.startswith("chunked 16MiB") and "(" in chunked
+    lines = capsys.readouterr().out.splitlines()[1 : 1 + len(signed.CLAIMS)]
+    assert all(line.startswith(f"{how} 16MiB") and "(" in line for line, how in zip(lines, signed.CLAIMS, strict=True))
 
 
 @pytest.mark.long
