@@ -12,7 +12,7 @@ import threading
 import time
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
-from itertools import accumulate, chain, pairwise, repeat, takewhile
+from itertools import accumulate, chain, count, pairwise, repeat, takewhile
 from typing import Any
 from zlib import crc32
 
@@ -251,6 +251,19 @@ def test_chunks_go_to_their_places_while_they_are_alike_and_arrive_in_any_case(
         wire.send(body + wire.head("GET", "/bucket/chunks", {})[0])
         assert wire.answer().status == 200
         assert wire.answer().body == BODY and forecasts == held
+
+
+def test_a_forecast_is_made_anew_behind_what_was_read_without_one(
+    gateway: LocalGateway, forecasts: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The second is declined. What is read in its place has several chunks, which must not be overtaken."""
+    fits, asked = Forecast.fits, count(1)
+    monkeypatch.setattr(Forecast, "fits", lambda *arguments: next(asked) != 2 and fits(*arguments))
+    monkeypatch.setattr(bodies, "BUFFER_BYTES", 50_000)
+    with connect(gateway) as wire:
+        wire.send(begin_in_chunks(wire, "anew", [0x2000]))
+        assert wire.answer().status == 200
+        assert wire.request("GET", "/bucket/anew").body == BODY and forecasts == [True] * 4
 
 
 def test_what_was_not_foreseen_is_decoded_a_buffer_at_a_time(
