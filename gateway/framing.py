@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from aiohttp import StreamReader, web
 from aiohttp.http import RawRequestMessage
+from aiohttp.http_exceptions import BadHttpMessage
+from aiohttp.web_protocol import _ErrInfo
 
 from gateway.intake import Lender
 from gateway.s3.target import HEADERS_BYTES_MAX
@@ -70,12 +72,22 @@ class Framed(Lender):
         super().data_received(data)
         if self._request_count > count:
             self._body, self._unended = self._messages[-1][1], 0
+            for at in range(count - self._request_count, 0):
+                self._refuse_unless_http1(at)
         elif is_head:
             self._unended += len(data)
             if self._unended > UNENDED_BYTES_MAX:
                 self.force_close()
         if self._is_behind_body():
             self._body = None  # it may hold what nobody has read
+
+    def _refuse_unless_http1(self, at: int) -> None:
+        """The parser lets other versions pass, which aiohttp would answer in their name; and a CONNECT without version
+        and target, on which the task of the connection would die and leave it open."""
+        head, body = self._messages[at]
+        if isinstance(head, RawRequestMessage) and (head.version.major != 1 or head.url is None):
+            text = "its first line has to be a method, a target, and HTTP/1.1 or HTTP/1.0"
+            self._messages[at] = _ErrInfo(status=400, exc=BadHttpMessage(text), message=text), body
 
     def _is_behind_body(self) -> bool:
         return self._body is None or self._body.is_eof()

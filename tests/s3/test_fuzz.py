@@ -126,6 +126,14 @@ def test_any_bytes_at_all_are_answered_or_dropped(gateway: LocalGateway, data: b
     check_serves(gateway)
 
 
+@pytest.mark.parametrize("before", [b"", b"GET /bucket/k HTTP/1.1\r\nHost: a\r\n\r\n"])
+@pytest.mark.parametrize("line", [b"CONNECT ", b"CONNECT $", b"GET /", b"GET / HTTP/2.0"])
+def test_what_is_not_http_1_is_refused_in_http_1(gateway: LocalGateway, before: bytes, line: bytes) -> None:
+    said = everything_said(gateway, before + line + b"\r\n\r\n")
+    assert said.count(b"x-amz-request-id") == 1 + bool(before)
+    assert b"HTTP/1.0 400 " in said and b"HTTP/1.1 or HTTP/1.0" in said
+
+
 @st.composite
 def requests(draw: st.DrawFn) -> tuple[str, str, dict[str, str]]:
     """Method, target and headers of an operation that is served, with any values of what it understands."""
