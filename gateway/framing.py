@@ -36,6 +36,14 @@ def left_of_request(begin: bytes) -> int:
     return max(LOST, end + 4 + int(length) - len(begin))  # more than one request: LOST, too
 
 
+def _has_target(head: RawRequestMessage) -> bool:
+    """Not a CONNECT without any; nor a URL whose host only looks like IDNA, as "xn--a" does."""
+    try:
+        return head.url is not None and (not head.url.absolute or head.url.host is not None)
+    except ValueError:
+        return False
+
+
 class Framed(Lender):
     """Subclasses give the parser nothing but by `_parse_begin` and `_parse_more`, or by `_parse` what they have
     counted in `_left` themselves."""
@@ -82,10 +90,10 @@ class Framed(Lender):
             self._body = None  # it may hold what nobody has read
 
     def _refuse_unless_http1(self, at: int) -> None:
-        """The parser lets other versions pass, which aiohttp would answer in their name; and a CONNECT without version
-        and target, on which the task of the connection would die and leave it open."""
+        """The parser lets other versions pass, which aiohttp would answer in their name; and targets of which
+        it can make no request, on which the task of the connection would die and leave it open."""
         head, body = self._messages[at]
-        if isinstance(head, RawRequestMessage) and (head.version.major != 1 or head.url is None):
+        if isinstance(head, RawRequestMessage) and (head.version.major != 1 or not _has_target(head)):
             text = "its first line has to be a method, a target, and HTTP/1.1 or HTTP/1.0"
             self._messages[at] = _ErrInfo(status=400, exc=BadHttpMessage(text), message=text), body
 

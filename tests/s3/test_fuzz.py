@@ -134,6 +134,12 @@ def test_what_is_not_http_1_is_refused_in_http_1(gateway: LocalGateway, before: 
     assert b"HTTP/1.0 400 " in said and b"HTTP/1.1 or HTTP/1.0" in said
 
 
+@pytest.mark.parametrize("line", [b"GET http://xn--/", b"GET http://xn--a/bucket/k", b"CONNECT xn--a:1"])
+def test_a_target_whose_host_cannot_be_decoded_is_refused(gateway: LocalGateway, line: bytes) -> None:
+    said = everything_said(gateway, line + b" HTTP/1.1\r\nHost: a\r\n\r\n")
+    assert said.startswith(b"HTTP/1.0 400 ") and b"a method, a target" in said
+
+
 @st.composite
 def requests(draw: st.DrawFn) -> tuple[str, str, dict[str, str]]:
     """Method, target and headers of an operation that is served, with any values of what it understands."""
