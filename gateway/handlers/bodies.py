@@ -21,6 +21,7 @@ from gateway.s3.forecast import Forecast
 from gateway.s3.payload import Payload, read_small_body
 from gateway.settings import GatewaySettings
 from objstore.engine.exact import Filling
+from objstore.engine.tasks import leave
 from objstore.model.buffers import fresh_buffer
 from objstore.model.limits import PUT_SIZE_MAX
 from objstore.ports import Buffer
@@ -101,8 +102,7 @@ class _LargeUpload(Filling):
 
     async def __anext__(self) -> Buffer:
         self._forecast = None
-        if self._feeding is not None:
-            await self._feeding
+        await self._catch_up()
         while not self._pieces:
             self._pieces.extend(await self._more())
         return self._pieces.popleft()
@@ -117,8 +117,7 @@ class _LargeUpload(Filling):
         assert self._forecast is not None
         buffers = self._forecast.spread(places)
         await self._receive(buffers)
-        if self._feeding is not None:
-            await self._feeding
+        await self._catch_up()
         if not self._forecast.has_held():
             self._unfed = memoryview(b"".join(buffers))
             self._has_erred = True
@@ -126,9 +125,18 @@ class _LargeUpload(Filling):
         steps = self._payload.feed_foreseen(buffers, places)
         if self._is_slow(sum(map(len, places))):
             self._feeding = asyncio.get_running_loop().run_in_executor(None, sum, steps)
+            self._feeding.add_done_callback(leave)  # the upload may fail of something else first
         else:
             await _in_turns(steps)
         return True
+
+    async def _catch_up(self) -> None:
+        """Until all that was filled is fed. Raises what that has."""
+        try:
+            if self._feeding is not None:
+                await self._feeding
+        finally:
+            self._feeding = None  # its error holds this, and a window
 
     async def _more(self) -> list[memoryview]:
         payload = self._payload

@@ -306,6 +306,29 @@ def test_what_was_foreseen_is_verified_all_the_same(
         assert wire.request("HEAD", "/bucket/forged").status == 404
 
 
+@pytest.mark.parametrize(("chunk", "is_cut"), [(2, False), (15, False), (2, True)])
+def test_a_forged_chunk_leaves_no_buffers_for_the_collector_and_no_error_in_the_log(
+    gateway: LocalGateway, forecasts: list[bool], caplog: pytest.LogCaptureFixture, chunk: int, is_cut: bool
+) -> None:
+    """A thread finds it: while the next window comes, or fails to, or behind the last."""
+    gc.collect()
+    gc.disable()
+    try:
+        with connect(gateway) as wire:
+            body = bytearray(begin_in_chunks(wire, "forged", [0x10000]))
+            body[chunk * 0x10000] ^= 1
+            wire.send(bytes(body[: len(body) // 3] if is_cut else body))
+            if is_cut:
+                assert eventually(lambda: bool(forecasts))
+                wire.end()
+            assert wire.is_closed() if is_cut else wire.answer().code == "SignatureDoesNotMatch"
+        assert eventually(lambda: not any(type(one) is bodies._LargeUpload for one in gc.get_objects()))
+    finally:
+        gc.enable()
+    with connect(gateway):  # the loop has heard of the thread
+        assert "never retrieved" not in caplog.text
+
+
 @pytest.mark.long
 def test_a_body_that_stops_coming_times_out_and_a_slow_one_does_not(fills: list[int]) -> None:
     with local_gateway(MemoryEngine(), settings(body_idle_s=1.5)) as gateway, connect(gateway) as wire:
