@@ -217,7 +217,7 @@ class Gateway:
         assert begun.body is not None
         trace = self.new_trace(self._proxies.client_in(peer, asked.headers), asked.method, asked.target.path)
         response = await self._pass(connection, begun.body, trace, begun)
-        assert isinstance(response, Whole), "only answers that take long are streamed by aiohttp"
+        assert isinstance(response, Whole), "aiohttp streams no answer of `plain.OPERATIONS`"
         return response
 
     async def _pass(

@@ -1,9 +1,9 @@
 """Plain requests: those that come by the thousand (`OPERATIONS`, preflights), read and authenticated without parser.
 
 Plain is a whole head of HTTP/1.1 or 1.0 in visible ASCII, with no header twice and none that bears on body or
-connection, but for one word in `Connection`, and the length and the `Expect` of a PUT: what every parser reads alike.
-Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`), by the
-same functions.
+connection, but for one word in `Connection`, and the length and the `Expect` of a PUT or POST: what every parser reads
+alike. Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`),
+by the same functions.
 
 Requests that one client has signed in one second often differ only in path, signature, ids of the call, range, ETags
 and whom a proxy names. All else, their *form*, is read once. With the last three, and without the time of signing, it
@@ -45,15 +45,17 @@ from gateway.s3.target import SIGNATURE, Query, Target, effective_headers, parse
 OPERATIONS: Final = (
     Operation.GET_OBJECT, Operation.HEAD_OBJECT, Operation.PUT_OBJECT, Operation.DELETE_OBJECT, Operation.UPLOAD_PART,
     Operation.LIST_OBJECTS, Operation.LIST_OBJECTS_V2, Operation.LIST_OBJECT_VERSIONS, Operation.HEAD_BUCKET,
-    Operation.GET_BUCKET_LOCATION,
+    Operation.GET_BUCKET_LOCATION, Operation.COPY_OBJECT, Operation.UPLOAD_PART_COPY, Operation.DELETE_OBJECTS,
+    Operation.CREATE_MULTIPART_UPLOAD, Operation.COMPLETE_MULTIPART_UPLOAD, Operation.ABORT_MULTIPART_UPLOAD,
 )  # fmt: skip
 FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
 # SDKs number their calls, and some sign the number; proxies, CDNs and tracers add their marks. Nobody reads one.
 CALL_IDS: Final = ("amz-sdk-invocation-id", "x-request-id", "traceparent", "x-amzn-trace-id", "cf-ray", "x-real-ip")
 
+_WITH_BODY: Final = ("PUT", "POST")
 _PATH: Final = "/[!$->@-~]*"  # no space, '"', '#' or '?'
 _QUERY: Final = re.compile(r"(?:\?[!$-~]*)?")
-_PARTS: Final = re.compile(f"(GET|HEAD|PUT|DELETE) ({_PATH})")
+_PARTS: Final = re.compile(f"(GET|HEAD|PUT|POST|DELETE) ({_PATH})")
 _PREFLIGHT: Final = re.compile(f"OPTIONS ({_PATH}{_QUERY.pattern}) ")
 _FIELDS: Final = re.compile(r"HTTP/(1\.[01])((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
 _OWN_NAMES: Final = "|".join((*CALL_IDS, "range", "if-match", "if-none-match", "x-forwarded-for"))
@@ -238,7 +240,7 @@ def _headers(method: str, block: str) -> dict[str, str] | None:
     headers = {name.lower(): value.rstrip() for name, _, value in lines}
     if len(headers) < len(lines) or "host" not in headers or not _NOT_PLAIN.isdisjoint(headers):
         return None
-    if "expect" in headers and (method != "PUT" or headers["expect"].lower() != "100-continue"):
+    if "expect" in headers and (method not in _WITH_BODY or headers["expect"].lower() != "100-continue"):
         return None
     length = headers.get("content-length", "0")
-    return headers if length == "0" or (method == "PUT" and _LENGTH.fullmatch(length)) else None
+    return headers if length == "0" or (method in _WITH_BODY and _LENGTH.fullmatch(length)) else None

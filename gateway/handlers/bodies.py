@@ -37,11 +37,15 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 def upload(call: Call, payload: Payload) -> AsyncIterator[Buffer]:
     """The bytes of one object or part. `payload.finish` then vouches for them, or raises."""
+    if isinstance(call.source, PlainBody) or (call.source.content_length or 0) < INTAKE_BYTES_MIN:
+        return _small(call, payload)
+    return _LargeUpload(call, payload)
+
+
+def _small(call: Call, payload: Payload) -> AsyncIterator[Buffer]:
     if isinstance(call.source, PlainBody):
         return _Unparsed(call.source, call, payload)
-    if (call.request.content_length or 0) < INTAKE_BYTES_MIN:
-        return _decoded(received(call), payload)
-    return _LargeUpload(call, payload)
+    return _decoded(received(call), payload)
 
 
 class _Unparsed(AsyncIterator[Buffer]):
@@ -55,22 +59,22 @@ class _Unparsed(AsyncIterator[Buffer]):
     async def __anext__(self) -> Buffer:
         body, self._body = self._body, None
         if body is not None:
-            data = body if isinstance(body, bytes) else await self._waited_for(body)
+            data = body if isinstance(body, bytes) else await _waited_for(body, self._call)
             self._call.trace.bytes_in = len(data)
             return b"".join(self._payload.feed(data))
         if self._payload.is_whole:
             self._payload.check_hash()
         raise StopAsyncIteration
 
-    async def _waited_for(self, body: Coming) -> bytearray:
-        call = self._call
-        _tell_to_continue(call.connection.transport, call.trace)
-        try:
-            await body.wait(call.settings.body_idle_s)
-        except (TimeoutError, ConnectionError) as error:
-            call.trace.bytes_in = len(body.data)
-            raise S3Error("RequestTimeout" if isinstance(error, TimeoutError) else "IncompleteBody") from None
-        return body.data
+
+async def _waited_for(body: Coming, call: Call) -> bytearray:
+    _tell_to_continue(call.connection.transport, call.trace)
+    try:
+        await body.wait(call.settings.body_idle_s)
+    except (TimeoutError, ConnectionError) as error:
+        call.trace.bytes_in = len(body.data)
+        raise S3Error("RequestTimeout" if isinstance(error, TimeoutError) else "IncompleteBody") from None
+    return body.data
 
 
 async def _decoded(buffers: AsyncIterator[Buffer], payload: Payload) -> AsyncIterator[Buffer]:
@@ -197,13 +201,10 @@ async def read_document(call: Call, *, has_checksum: bool = True) -> bytes:
     headers = call.headers
     if not has_checksum:
         headers = {name: value for name, value in headers.items() if not name.startswith("x-amz-checksum-")}
-    if not call.request.body_exists:
-        headers = {"content-length": "0", **headers}  # a request without body may leave the length out
     payload = read_small_body(headers, call.auth)
     body = bytearray()
-    async for data in received(call):
-        for piece in payload.feed(data):
-            body += piece
+    async for piece in _small(call, payload):
+        body += piece
     payload.finish()
     return bytes(body)
 

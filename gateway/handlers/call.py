@@ -70,7 +70,7 @@ class Call(msgspec.Struct):
 
     @property
     def request(self) -> web.BaseRequest:
-        assert not isinstance(self.source, PlainBody), "handlers of plain requests need only `upload` and `stream`"
+        assert not isinstance(self.source, PlainBody), "handlers of `plain.OPERATIONS` do without"
         return self.source
 
     @property

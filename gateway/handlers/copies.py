@@ -13,9 +13,9 @@ from gateway.handlers.acls import acl_for_write
 from gateway.handlers.call import Call
 from gateway.handlers.downloads import close_iterator
 from gateway.handlers.encryption import sealing_for_write, sealing_of_source, shown, unseal_for
+from gateway.handlers.late import Document, answer_in_time
 from gateway.handlers.lifecycle import expiration_headers
 from gateway.handlers.locks import lock_for_write
-from gateway.handlers.responses import Document, answer_in_time
 from gateway.s3 import answers, checksums, tags
 from gateway.s3.conditions import check_source, write_condition
 from gateway.s3.errors import S3Error

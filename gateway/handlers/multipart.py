@@ -11,10 +11,11 @@ from gateway.handlers.acls import acl_for_write
 from gateway.handlers.bodies import read_document, upload
 from gateway.handlers.call import Call
 from gateway.handlers.encryption import check_upload_key, hides_checksums, sealing_for_write, shown, unseal_for
+from gateway.handlers.late import Document, answer_in_time
 from gateway.handlers.lifecycle import abort_headers, expiration_headers
 from gateway.handlers.locks import lock_for_write
 from gateway.handlers.objects import written_headers
-from gateway.handlers.responses import Document, answer_in_time, empty, xml
+from gateway.handlers.responses import empty, xml
 from gateway.s3 import answers, checksums, tags
 from gateway.s3.attributes import part_digests
 from gateway.s3.bodies import CompletePart, parse_complete

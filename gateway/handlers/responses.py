@@ -1,4 +1,4 @@
-"""Responses: XML documents, empty ones, and answers that take long. Bodies of objects are in `downloads`.
+"""Responses: XML documents and empty ones. Bodies of objects are in `downloads`, answers that take long in `late`.
 
 Once the first byte of a streamed response has left, a failure can only be shown by breaking the connection
 (or, for long answers, by an Error document in a 200, as AWS does). `Trace.stream` says that this point is past.
@@ -6,11 +6,9 @@ Once the first byte of a streamed response has left, a failure can only be shown
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import re
-from collections.abc import Coroutine, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Mapping
 from urllib.parse import quote
 
 from aiohttp import web
@@ -21,7 +19,6 @@ from gateway.coming import Coming
 from gateway.handlers.call import Call, Manner, Trace
 from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error, from_model, render_error
-from gateway.s3.xml import DECLARATION
 from objstore.model.errors import ObjstoreError
 
 _log = logging.getLogger("gateway")
@@ -38,6 +35,8 @@ class Whole(web.StreamResponse):
     """All of a response: head and body leave in one write, without what a stream has to find out on its way.
 
     `length`: of a body that is only told of, as HEAD does."""
+
+    _has_length = True  # that its head can tell
 
     def __init__(
         self, status: int = 200, headers: Mapping[str, str] | None = None, body: bytes = b"", length: int | None = None
@@ -74,7 +73,7 @@ class Whole(web.StreamResponse):
             self.body = b""
         elif self.length:
             headers.setdefault("Content-Type", "application/octet-stream")
-        if status not in _WITHOUT_BODY:  # HEAD too: without it aiohttp, and so s3fs, closes the connection
+        if status not in _WITHOUT_BODY and self._has_length:  # HEAD too: else aiohttp, and so s3fs, hangs up
             headers["Content-Length"] = str(self.length)
         if self._stays is None:
             self._stays = manner.stays
@@ -173,47 +172,3 @@ def as_s3_error(error: Exception, trace: Trace) -> S3Error:
         return mapped
     _log.error("unexpected %s", type(error).__name__, exc_info=error, extra={"request_id": trace.request_id})
     return S3Error("InternalError")
-
-
-class Document(NamedTuple):
-    """An XML document, and headers for it if they have not left yet."""
-
-    body: bytes
-    headers: Mapping[str, str]
-
-
-async def answer_in_time(call: Call, work: Coroutine[Any, Any, Document]) -> web.StreamResponse:
-    """The XML document that `work` returns. When it takes long: 200 at once, white space while it lasts, then the
-    document or an Error document, because clients and proxies give up on a silent connection."""
-    task = asyncio.create_task(work)
-    try:
-        await asyncio.wait((task,), timeout=call.settings.patience_s)
-        if task.done():
-            return xml(*task.result())
-        response = web.StreamResponse(headers={"Content-Type": XML_TYPE})
-        _stamp_early(call, response)
-        await response.prepare(call.request)
-        call.trace.stream = response
-        await response.write(DECLARATION)
-        while not task.done():
-            await response.write(b" ")
-            await asyncio.wait((task,), timeout=call.settings.patience_s)
-        await response.write(_late_document(call, task))
-        await response.write_eof()
-        return response
-    finally:
-        if not task.done():
-            task.cancel()
-            await asyncio.wait((task,))
-
-
-def _late_document(call: Call, task: asyncio.Task[Document]) -> bytes:
-    error = task.exception()
-    if error is None:
-        return task.result().body.removeprefix(DECLARATION)
-    if not isinstance(error, Exception):
-        raise error
-    mapped = as_s3_error(error, call.trace)
-    call.trace.error = mapped.code
-    document = render_error(mapped, resource=call.trace.path, request_id=call.trace.request_id)
-    return document.removeprefix(DECLARATION)

@@ -181,6 +181,7 @@ def plain_requests() -> tuple[bytes, ...]:
     return (
         *reads,
         b"PUT /mine/x HTTP/1.1\r\nHost: here\r\nContent-Length: 2\r\n\r\n",
+        b"POST /mine/x?uploadId=1 HTTP/1.1\r\nHost: here\r\nContent-Length: 2\r\n\r\n",
         b"DELETE" + raw("http://here/mine/x")[3:],
         raw(url, "Origin: https://a.example\r\nX-Request-Id: 1\r\n").replace(b"HTTP/1.1", b"HTTP/1.0"),
     )
@@ -197,7 +198,7 @@ PIECES = (
 
 
 @examples(max_examples=2200, deadline=None)
-@given(st.integers(0, 6), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
+@given(st.integers(0, 7), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
 def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     which: int, edits: list[tuple[int, int, bytes]]
 ) -> None:

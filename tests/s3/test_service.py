@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import socket
 import threading
 import time
 from base64 import b64encode
@@ -12,10 +13,12 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from types import SimpleNamespace
 from typing import Any
+from xml.etree import ElementTree
 
 import pytest
 from botocore.exceptions import ClientError
 
+from gateway.app import CLIENT_GONE
 from gateway.handlers.downloads import WRITE_BYTES
 from gateway.port import Engine
 from objstore.engine.admission import DELETES_AT_ONCE, LINES
@@ -214,6 +217,45 @@ def test_a_long_completion_is_kept_alive_by_white_space() -> None:
         assert answer.status == 200
         assert answer.body.startswith(b"<?xml") and b"?>\n  " in answer.body
         assert answer.body.count(b"<?xml") == 1 and b"CompleteMultipartUploadResult" in answer.body
+
+
+@pytest.mark.parametrize("how", ["plain", "parsed", "with the next behind it"])
+def test_the_connection_goes_on_after_a_long_completion(how: str) -> None:
+    engine = GatedEngine()
+    with serving(engine, patience_s=0.02) as (_, wire):
+        request, following = complete_request(wire), wire.head("GET", "/bucket/k", {})[0]
+        wire.send(request.replace(b"\r\n", b"\r\nX-Twice: 1\r\nX-Twice: 2\r\n", how == "parsed"))
+        wire.wait_for(TWO_SPACES)
+        wire.send(following * (how == "with the next behind it"))
+        wire.wait_for(2 * TWO_SPACES)
+        engine.gate.set()
+        assert wire.answer().body.endswith(b"</CompleteMultipartUploadResult>")
+        wire.send(following * (how != "with the next behind it"))
+        assert wire.answer().body == b"data"
+
+
+def test_in_http_1_0_a_long_completion_has_no_chunks_and_ends_with_its_connection() -> None:
+    engine = GatedEngine()
+    with (
+        serving(engine, patience_s=0.02) as (gateway, wire),
+        socket.create_connection((gateway.host, gateway.port), 30) as line,
+    ):
+        line.sendall(complete_request(wire).replace(b"HTTP/1.1\r\n", b"HTTP/1.0\r\nConnection: keep-alive\r\n"))
+        with line.makefile("rb") as said:
+            head = b"".join(iter(said.readline, b"\r\n")).lower()
+            engine.gate.set()
+            assert b"transfer-encoding" not in head and b"content-length" not in head and b"keep-alive" not in head
+            assert ElementTree.fromstring(said.read()).tag.endswith("CompleteMultipartUploadResult")
+
+
+def test_a_long_completion_ends_when_its_client_has_gone(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "gateway.access")
+    with serving(GatedEngine(), patience_s=0.02) as (gateway, wire):
+        with connect(gateway) as leaving:
+            leaving.send(complete_request(wire))
+            leaving.wait_for(TWO_SPACES)
+        assert eventually(lambda: not gateway.running.traffic.in_flight)
+        assert vars(caplog.records[-1])["error"] == CLIENT_GONE
 
 
 def test_a_long_completion_that_fails_says_so_in_its_body() -> None:

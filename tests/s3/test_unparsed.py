@@ -8,10 +8,12 @@ import hashlib
 import json
 import logging
 import random
+import re
 import socket
 import struct
 import threading
 import time
+from base64 import b64encode
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -26,11 +28,14 @@ from tests.s3.test_ready import RULES
 from tests.s3.wire import Wire
 
 LARGE = random.Random(1).randbytes(12 << 20)  # more than sockets hold
+PART = b"a part"
+DELETION = b"<Delete><Object><Key>x</Key></Object></Delete>"
+OF_THE_MOMENT = re.compile(rb"<(UploadId|LastModified)>[^<]*")
 
 
 def write(rig: Rig, method: str = "PUT", path: str = "/mine/x", body: bytes = b"two", **more: str) -> bytes:
     headers = {name.replace("_", "-"): value for name, value in more.items()}
-    body = body if method == "PUT" else b""
+    body = body if method in ("PUT", "POST") else b""
     with Wire(rig.gateway.host, rig.gateway.port, ACCESS_KEY, SECRET_KEY) as wire:
         head, _ = wire.head(
             method, path, {"content-length": str(len(body)), **headers}, hashlib.sha256(body).hexdigest()
@@ -72,6 +77,29 @@ def hold_puts(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> tuple[list[str], Cal
     return begun, lambda: rig.gateway.loop.call_soon_threadsafe(gate.set)
 
 
+def copy(rig: Rig, path: str = "/mine/y", source: str = "/mine/x", **more: str) -> bytes:
+    return write(rig, path=path, body=b"", x_amz_copy_source=source, **more)
+
+
+def upload(rig: Rig) -> str:
+    """The query of a new one, with PART as its first."""
+    made = rig.s3.create_multipart_upload(**X)["UploadId"]
+    rig.s3.upload_part(**X, UploadId=made, PartNumber=1, Body=PART)
+    return f"uploadId={made}"
+
+
+def complete(rig: Rig, part: bytes = PART) -> bytes:
+    named = b"<Part><PartNumber>1</PartNumber><ETag>%b</ETag></Part>" % hashlib.md5(part).hexdigest().encode()
+    return write(
+        rig, "POST", f"/mine/x?{upload(rig)}", b"<CompleteMultipartUpload>%b</CompleteMultipartUpload>" % named
+    )
+
+
+def delete_many(rig: Rig, digested: bytes = DELETION, **more: str) -> bytes:
+    digest = b64encode(hashlib.md5(digested).digest()).decode()
+    return write(rig, "POST", "/mine?delete", DELETION, content_md5=digest, **more)
+
+
 REQUESTS: dict[str, tuple[int, Callable[[Rig], bytes]]] = {
     "put": (200, write),
     "empty": (200, lambda rig: write(rig, body=b"")),
@@ -79,6 +107,17 @@ REQUESTS: dict[str, tuple[int, Callable[[Rig], bytes]]] = {
     "described": (200, lambda rig: write(rig, x_amz_meta_of="mine", x_amz_checksum_crc32="EcqKZg==")),
     "presigned": (200, lambda rig: rig.request(method="PUT", more="Content-Length: 2\r\n") + b"ab"),
     "delete": (204, lambda rig: write(rig, "DELETE")),
+    "copy": (200, copy),
+    "copy of nothing": (404, lambda rig: copy(rig, source="/mine/z")),
+    "copy of what is no more": (412, lambda rig: copy(rig, x_amz_copy_source_if_match="other")),
+    "copy to a part": (200, lambda rig: copy(rig, f"/mine/x?partNumber=2&{upload(rig)}")),
+    "begin an upload": (200, lambda rig: write(rig, "POST", "/mine/x?uploads", b"")),
+    "complete": (200, complete),
+    "complete with another part": (400, lambda rig: complete(rig, b"other")),
+    "abort": (204, lambda rig: write(rig, "DELETE", f"/mine/x?{upload(rig)}")),
+    "delete many": (200, delete_many),
+    "delete many by another digest": (400, lambda rig: delete_many(rig, b"other")),
+    "delete many of other bytes": (400, lambda rig: delete_many(rig).replace(b">x<", b">y<")),
     "other bytes": (400, lambda rig: write(rig)[:-1] + b"!"),
     "condition": (412, lambda rig: write(rig, if_none_match="*")),
     "no bucket": (404, lambda rig: write(rig, path="/other/x")),
@@ -102,18 +141,33 @@ def test_answer_and_log_are_those_of_a_request_that_was_parsed(
         line = vars(caplog.records[-1])
         assert line["request_id"] == rig.ids[-1]
         fields = ("msg", "remote", "access_key", "operation", "status", "error", "bytes_in", "bytes_out")
-        return heard._replace(body=heard.body.replace(rig.ids[-1].encode(), b"")), *map(line.get, fields)
+        body = OF_THE_MOMENT.sub(b"", heard.body.replace(rig.ids[-1].encode(), b""))
+        return heard._replace(body=body), *map(line.get, fields)
 
     rig.s3.put_bucket_lifecycle_configuration(Bucket="mine", LifecycleConfiguration=RULES)
     rig.s3.put_object(**X, Body=LARGE[:200_000])
     rig.s3.head_object(**X)
     caplog.set_level(logging.INFO, "gateway.access")
-    (status, make), parsed = REQUESTS[kind], rig.parsed
+    status, make = REQUESTS[kind]
+    request, parsed = make(rig), rig.parsed
     with at_one_moment(rig):
-        rig.line.sendall(make(rig))
+        rig.line.sendall(request)
     heard = rig.hear(head=kind.startswith("head"))
     assert (heard.status, rig.parsed) == (status, parsed)
-    assert seen(heard) == seen(rig.ask_handler(make(rig))) and rig.parsed == parsed + 1
+    unparsed = seen(heard)
+    request, parsed = make(rig), rig.parsed
+    assert unparsed == seen(rig.ask_handler(request)) and rig.parsed == parsed + 1
+
+
+@pytest.mark.parametrize("more", [{}, {"expect": "100-continue"}])
+def test_a_document_that_comes_after_its_head_is_waited_for(rig: Rig, more: dict[str, str]) -> None:
+    request = delete_many(rig, **more)
+    rig.line.sendall(request.removesuffix(DELETION))
+    assert not more or rig.file.readline() + rig.file.readline() == b"HTTP/1.1 100 Continue\r\n\r\n"
+    rig.let_gateway_read()
+    parsed = rig.parsed
+    assert b"<Deleted><Key>x</Key>" in rig.ask(DELETION).body and rig.ask(rig.request()).status == 404
+    assert rig.parsed == parsed
 
 
 def test_a_download_whose_object_had_to_be_looked_up_is_not_parsed(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
