@@ -3,8 +3,9 @@
 *Hashed*: one SHA-256 of the whole body, as the AWS CLI, rclone and s5cmd make it without TLS. *Chunked*: a signature
 for each 64 KiB, as restic does; the SDKs for Java and .NET have somewhat longer chunks. *Streamed*: what is left of an
 upload of boto3 or the AWS CLI behind a proxy that ends TLS: unsigned chunks and a CRC, within chunks of HTTP.
-Each connection sends one request again and again, so the load signs nothing while it is measured, and an object is
-replaced. Every ETag is compared. A cell is PUTs a second, and in brackets the milliseconds of CPU for each.
+Each connection replaces one object again and again, by requests that were signed beforehand; small ones differ in bytes
+and length, as those of real clients do. Every ETag is compared.
+A cell is PUTs a second, and in brackets the milliseconds of CPU for each.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection, HTTPException
+from itertools import cycle
 from typing import NamedTuple
 
 from bench import rivals
@@ -36,6 +38,7 @@ from objstore.model.limits import KIB, MIB
 CLAIMS = {"hashed": "", "chunked": PayloadMode.SIGNED_CHUNKS.value, "streamed": PayloadMode.UNSIGNED_TRAILER.value}
 ROWS = [Row(how, *what) for what in ((4 * KIB, 16), (MIB, 16), (16 * MIB, 1), (16 * MIB, 4)) for how in CLAIMS]
 SIGNED_CHUNK, UNSIGNED_CHUNK, HTTP_CHUNK = 64 * KIB, MIB, 128 * KIB
+BODIES_BYTES = MIB  # of the different ones that a connection sends in turn
 _CRC = "x-amz-checksum-crc32"
 
 
@@ -87,11 +90,11 @@ def _in_chunks(data: bytes, size: int, trailer: bytes = b"") -> bytes:
     return b"".join(b"%x\r\n%b\r\n" % (len(chunk), chunk) for chunk in _cut(data, size)) + b"0\r\n%b\r\n" % trailer
 
 
-def _repeat(at: Endpoint, put: Put, until: float) -> int:
+def _repeat(at: Endpoint, puts: Sequence[Put], until: float) -> int:
     """Once at least; how often it was stored. A rival may fail with 5xx, which is said and not counted."""
     count = 0
     with closing(HTTPConnection(at.host, at.port, timeout=TIMEOUT_S)) as connection:
-        while True:
+        for put in cycle(puts):
             connection.request("PUT", put.path, put.body, dict(put.headers))
             answer = connection.getresponse()
             text, etag = answer.read(), answer.headers.get("etag", "")
@@ -102,17 +105,27 @@ def _repeat(at: Endpoint, put: Put, until: float) -> int:
             else:
                 count += 1
             if time.monotonic() >= until:
-                return count
+                break
+    return count
+
+
+def _others(size: int, count: int) -> list[bytes]:
+    """Of that size on average."""
+    return [secrets.token_bytes(size - size // 8 + secrets.randbelow(size // 4 + 1)) for _ in range(count)]
 
 
 def _round(server: Server, bucket: str, row: Row, seconds: float) -> Round:
     at, data = server.endpoint, secrets.token_bytes(row.size)
-    puts = [signed(at, f"{bucket}/{number}", data, row.operation) for number in range(row.connections)]
+    more = BODIES_BYTES // row.size - 1
+    puts = [
+        [signed(at, f"{bucket}/{number}", body, row.operation) for body in (data, *_others(row.size, more))]
+        for number in range(row.connections)
+    ]
     meter = Meter(server.pids)
     meter.look()
     began = time.monotonic()
     with ThreadPoolExecutor(row.connections) as pool:
-        count = sum(pool.map(lambda put: _repeat(at, put, began + seconds), puts))
+        count = sum(pool.map(lambda own: _repeat(at, own, began + seconds), puts))
     per_s = count / (time.monotonic() - began)
     meter.look()
     print(f"{at.name}: {row.name}: {per_s:,.1f} a second", file=sys.stderr)
@@ -124,7 +137,7 @@ async def measure(servers: Sequence[Server], row: Row, seconds: float, rounds: i
     bucket = f"/signed-{secrets.token_hex(6)}"
     try:
         for server in servers:
-            _repeat(server.endpoint, signed(server.endpoint, bucket, b""), until=0.0)
+            _repeat(server.endpoint, [signed(server.endpoint, bucket, b"")], until=0.0)
             _round(server, bucket, row, min(WARMUP_S, seconds))
         for turn in range(rounds):
             for server in servers[:: -1 if turn % 2 else 1]:

@@ -7,7 +7,8 @@ by the same functions.
 
 Requests that one client has signed in one second often differ only in path, signature, ids of the call, range, ETags
 and whom a proxy names. All else, their *form*, is read once. With the last three, and without the time of signing, it
-is their *gist*, which stays the same from second to second.
+is their *gist*, which stays the same from second to second. Writes also differ in what they say of their object: its
+length, digests, metadata and source are no part of a form either. Nor is the *place* that a list or an upload is at.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from aiohttp import HttpVersion10, HttpVersion11
 
 from gateway.handlers.call import Manner
 from gateway.handlers.callers import NOBODY, Caller, Callers
-from gateway.s3 import encryption, sigv2
+from gateway.s3 import checksums, encryption, sigv2
 from gateway.s3.errors import S3Error
 from gateway.s3.names import check_bucket_name, check_key
 from gateway.s3.operations import Operation
@@ -53,20 +54,33 @@ FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
 CALL_IDS: Final = ("amz-sdk-invocation-id", "x-request-id", "traceparent", "x-amzn-trace-id", "cf-ray", "x-real-ip")
 
 _WITH_BODY: Final = ("PUT", "POST")
+_HASH: Final = "x-amz-content-sha256"
 _PATH: Final = "/[!$->@-~]*"  # no space, '"', '#' or '?'
 _QUERY: Final = re.compile(r"(?:\?[!$-~]*)?")
 _PARTS: Final = re.compile(f"(GET|HEAD|PUT|POST|DELETE) ({_PATH})")
 _PREFLIGHT: Final = re.compile(f"OPTIONS ({_PATH}{_QUERY.pattern}) ")
 _FIELDS: Final = re.compile(r"HTTP/(1\.[01])((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
-_OWN_NAMES: Final = "|".join((*CALL_IDS, "range", "if-match", "if-none-match", "x-forwarded-for"))
-_OWN: Final = re.compile(rf"\r\n((?ai:{_OWN_NAMES})): ([!-~]++(?: [!-~]++)*+)(?=\r)")  # no form reads these
-_GAP: Final = "-"  # in the place of their values
+_LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
+# Headers whose values are *gaps* in a form. Of these it reads only length and hash: so they are gaps only where they
+# are well-formed, and then one is to it as good as another.
+_OF_ANY: Final = (*CALL_IDS, "range", "if-match", "if-none-match", "x-forwarded-for")
+_OF_WRITES: Final = (
+    "content-md5", "x-amz-copy-source", "x-amz-meta-[0-9a-z-]++", *map(checksums.header_name, checksums.ALGORITHMS),
+    "x-amz-decoded-content-length", rf"content-length(?=: {_LENGTH.pattern}\r)", rf"{_HASH}(?=: [0-9a-f]{{64}}\r)",
+)  # fmt: skip
+_OWN, _OWN_OF_WRITES = (
+    re.compile(rf"\r\n((?ai:{'|'.join(names)})): ([!-~]++(?: [!-~]++)*+)(?=\r)")
+    for names in (_OF_ANY, _OF_ANY + _OF_WRITES)
+)
+_GAPS: Final = {"content-length": "1", _HASH: "0" * 64}  # what stands in them; else "-"
+# Parameters whose values are gaps. No read of an object has one, so none is of a gist: its partNumber comes alone.
+_PLACE_NAMES: Final = r"prefix|continuation-token|start-after|(?:key-|version-id-)?marker|uploadId"
+_PLACES: Final = re.compile(rf"((?:^\?|&)(?:{_PLACE_NAMES}|partNumber(?==\d+&uploadId=))=)[!$%'-~]*")
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
 _SIGNATURE_CHARS: Final = 64
 _OF_THE_MOMENT: Final = frozenset(("X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", SIGNATURE))  # parameters,
 _HEADERS_OF_THE_MOMENT: Final = frozenset(("authorization", "date", "x-amz-date"))  # that only authentication reads
-_LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
 _NOT_PLAIN: Final = frozenset(("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1"))
 _MANNERS: Final = {  # by version and `Connection`
     ("1.1", ""): Manner(HttpVersion11, stays=True),
@@ -101,7 +115,7 @@ class Preflight(NamedTuple):
 
 class _Form(msgspec.Struct, frozen=True):
     query: Query
-    headers: Mapping[str, str]  # as they came
+    headers: dict[str, str]  # as they came
     all_headers: dict[str, str]
     operations: dict[bool, Operation]  # as far as it was asked: whether the path names a key
     claim: Claim | None  # None: not signed
@@ -141,14 +155,18 @@ class PlainRequests:
             return None
 
     def _read(self, method: str, path: str, rest: str, now: float) -> Reading | None:
-        common, own = _apart(rest)
-        before, signed, after = common.partition(_SIGNED)
-        signature, name = after[:_SIGNATURE_CHARS], (method, before, signed, after[_SIGNATURE_CHARS:])
-        known = self._forms.get(name)
+        common, own = _apart(rest, _OWN_OF_WRITES if method in _WITH_BODY else _OWN)
+        name, signature = _named(method, common)
+        known, query = self._forms.get(name), None
+        if known is None:
+            common, query = _without_places(common)
+        if query is not None:
+            name, signature = _named(method, common)
+            known = self._forms.get(name)
         form = known or _form(method, common, signature, now)
         if form is None:
             return None
-        headers, claim = {**form.headers, **own} if own else form.headers, form.claim
+        headers, claim = form.headers | own if own else form.headers, form.claim
         _, _, bucket, key, virtual_host, _ = parse_target(path, headers["host"], self._domain)
         if bucket is None:
             return None
@@ -161,7 +179,7 @@ class PlainRequests:
             if operation not in OPERATIONS:
                 return None
             form.operations[key is not None] = operation
-        target = Target(path, form.query, bucket, key, virtual_host)
+        target = Target(path, query or form.query, bucket, key, virtual_host)
         if claim is None:
             auth, caller = anonymous(headers), NOBODY
         else:
@@ -169,25 +187,39 @@ class PlainRequests:
             if found is None:
                 return None
             check_time(claim, now)
-            claim = msgspec.structs.replace(claim, signature=signature)
+            claim = msgspec.structs.replace(claim, signature=signature, payload=own.get(_HASH, claim.payload))
             auth, caller = check_claim(method, target, headers, claim, found.signing_secret, self._callers.keys), found
         if known is None and len(form.query.pairs) + len(form.headers) <= _FIELDS_MAX:
             if len(self._forms) >= FORMS_MAX:
                 self._forms.clear()
             self._forms[name] = form
-        own = own and {header: value for header, value in own.items() if header not in CALL_IDS}
-        if not own:
-            return Reading(method, target, form.all_headers, auth, caller, operation, form.manner, form.gist)
-        gist = form.gist and form.gist + repr(own)
-        return Reading(method, target, form.all_headers | own, auth, caller, operation, form.manner, gist)
+        gist = form.gist
+        if gist and own:  # a read
+            own = {header: value for header, value in own.items() if header not in CALL_IDS}
+            gist += repr(own) if own else ""
+        headers = form.all_headers | own if own else form.all_headers
+        return Reading(method, target, headers, auth, caller, operation, form.manner, gist)
 
 
-def _apart(rest: str) -> tuple[str, dict[str, str]]:
+def _named(method: str, common: str) -> tuple[tuple[str, ...], str]:
+    """The name of its form, and what may be its signature."""
+    before, signed, after = common.partition(_SIGNED)
+    return (method, before, signed, after[_SIGNATURE_CHARS:]), after[:_SIGNATURE_CHARS]
+
+
+def _without_places(common: str) -> tuple[str, Query | None]:
+    """And its query with them, if it has any. S3Error."""
+    raw_query, space, fields = common.partition(" ")
+    left, count = _PLACES.subn(lambda place: place[1], raw_query)
+    return (left + space + fields, parse_target("/" + raw_query, "", None).query) if count else (common, None)
+
+
+def _apart(rest: str, of_its_own: re.Pattern[str]) -> tuple[str, dict[str, str]]:
     """With gaps for what is its own; and that, by header."""
-    pieces, own = _OWN.split(rest), {}
+    pieces, own = of_its_own.split(rest), {}
     for at in range(1, len(pieces), 3):
-        own[pieces[at].lower()] = pieces[at + 1]
-        pieces[at], pieces[at + 1] = f"\r\n{pieces[at]}: ", _GAP
+        own[name := pieces[at].lower()] = pieces[at + 1]
+        pieces[at], pieces[at + 1] = f"\r\n{pieces[at]}: ", _GAPS.get(name, "-")
     return "".join(pieces), own
 
 
@@ -201,6 +233,8 @@ def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     target = parse_target("/" + raw_query, "", None)
     query, all_headers = target.query, effective_headers(headers, target.query)
     if encryption.is_mentioned(all_headers) or sigv2.is_signed(target, headers):
+        return None
+    if _HASH in headers and _HASH in query.headers:  # it is the URL's that is signed, and the header may be a gap
         return None
     claim = None if is_anonymous(target, headers) else read_claim(target, headers, now)
     if claim is None:

@@ -38,7 +38,8 @@ def canonical_text(
 ) -> str:
     """Method, path, query, signed headers, their names and the payload hash, each on its line."""
     lines = [f"{name}:{headers.get(name, '')}" for name in signed]
-    if " " in (text := "".join(lines)) or not text.isprintable():
+    text = " ".join([*lines, ""])
+    if "  " in text or ": " in text or not text.isprintable():  # single spaces within a value stay: most SDKs sign one
         lines = [f"{name}:{_SPACE.sub(' ', headers.get(name, '')).strip(' ')}" for name in signed]
     return "\n".join((method, path, query, *lines, "", ";".join(signed), payload))
 

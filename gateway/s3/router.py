@@ -198,6 +198,7 @@ class CopySource(NamedTuple):
     version_id: str | None = None
 
 
+@lru_cache(maxsize=64)  # a copy asks for its authorisation, and again for its work
 def copy_source(header: str) -> CopySource:
     """x-amz-copy-source: [/]bucket/key, percent-encoded, perhaps with ?versionId=. S3Error InvalidArgument.
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+import re
 import time
 from base64 import b64encode
 from collections.abc import Iterator
 from functools import cache
-from hashlib import md5
+from hashlib import md5, sha256
 from typing import Any, NamedTuple, NoReturn
 from unittest.mock import Mock
 from urllib.parse import urlsplit
@@ -16,7 +17,10 @@ from urllib.parse import urlsplit
 import boto3
 import pytest
 from aiohttp.http import HttpRequestParser
+from botocore.auth import S3SigV4QueryAuth
+from botocore.awsrequest import AWSRequest
 from botocore.config import Config
+from botocore.credentials import Credentials
 from hypothesis import given
 from hypothesis import settings as examples
 from hypothesis import strategies as st
@@ -31,6 +35,8 @@ from objstore.engine.identities import Identities
 from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway, settings
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.wire import Wire
+
+DESCRIBED = {"content-length": "3", "content-md5": "uKn3Fdu2T9XFbneDxoIKYQ==", "x-amz-meta-mtime": "1"}
 
 
 class MovedClock(SystemClock):
@@ -114,6 +120,69 @@ def test_ranges_etags_and_clients_of_a_proxy_share_a_form(world: World, monkeypa
     assert fetch(url, **{"Range": "bytes=0-0", "If-None-Match": etag, "X-Forwarded-For": "::3, ::4"}) == (304, b"")
 
 
+def test_uploads_of_one_second_share_a_form_and_each_is_held_to_what_it_has_signed(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def put(key: str, body: bytes) -> bytes:
+        digest = b64encode(md5(body).digest()).decode()
+        said = {"content-length": str(len(body)), "content-md5": digest, "x-amz-meta-of": key}
+        return wire.head("PUT", f"/mine/{key}", said, sha256(body).hexdigest())[0] + body
+
+    def ask(request: bytes) -> str:
+        wire.send(request)
+        return wire.answer().code
+
+    with Wire.to(world.url, ACCESS_KEY, SECRET_KEY) as wire:
+        while True:  # until both are of one second
+            first, second = put("y", b"two"), put("z", b"three")
+            if len({one.partition(b"x-amz-date")[2][:20] for one in (first, second)}) == 1:
+                break
+        assert ask(first) == ""
+        assert ask(second.replace(b"of: z", b"of: y")) == "SignatureDoesNotMatch"
+        hashes = [sha256(body).hexdigest().encode() for body in (b"three", b"other")]
+        assert ask(second.replace(*hashes)) == "SignatureDoesNotMatch"
+        with monkeypatch.context() as patch:
+            patch.setattr("gateway.app.parse_target", refuse)
+            patch.setattr(plain, "_form", refuse)
+            assert ask(second.replace(b"three", b"other")) == "XAmzContentSHA256Mismatch"
+            assert ask(second) == ""
+        found = wire.request("GET", "/mine/z")
+        assert (found.body, found.headers["x-amz-meta-of"]) == (b"three", "z")
+
+
+def test_lists_of_one_second_share_a_form_and_each_is_of_the_place_that_it_has_signed(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s3 = world.client()
+    s3.put_object(Bucket="mine", Key="y", Body=b"two")
+    while True:  # until both are of one second
+        of_x, of_y = (s3.generate_presigned_url("list_objects_v2", {"Bucket": "mine", "Prefix": key}) for key in "xy")
+        if of_x[:-64].replace("prefix=x", "prefix=y") == of_y[:-64]:
+            break
+    assert b"<Key>x</Key>" in fetch(of_x)[1] and fetch(of_x.replace("prefix=x", "prefix=y"))[0] == 403
+    monkeypatch.setattr("gateway.app.parse_target", refuse)
+    monkeypatch.setattr(plain, "_form", refuse)
+    assert re.findall(b"<Key>(.*?)</Key>", fetch(of_y)[1]) == [b"y"]
+
+
+def test_the_part_that_a_read_wants_is_of_its_gist() -> None:
+    reads = plain.PlainRequests(Callers({}, None), None)
+    first, second = (reads.read(raw(f"http://here/mine/x?partNumber={number}"), 0.0) for number in (1, 2))
+    assert first is not None and second is not None and first.gist != second.gist
+
+
+def test_a_hash_that_a_url_has_signed_is_not_replaced_by_a_header(world: World) -> None:
+    """Not even where it looks like the gap of a form."""
+    reads, place = plain.PlainRequests(Callers(world.keys, world.identities), None), urlsplit(world.url)
+    claimed = {"X-Amz-Content-Sha256": "0" * 64}
+    request = AWSRequest("PUT", f"{world.url}/mine/x", params=claimed)
+    auth = S3SigV4QueryAuth(Credentials(ACCESS_KEY, SECRET_KEY), "s3", REGION)
+    auth.payload = lambda _: "a" * 64  # type: ignore[method-assign]
+    auth.add_auth(request)
+    head = f"PUT /mine/x?{urlsplit(request.url).query} HTTP/1.1\r\nHost: {place.netloc}\r\n"
+    assert reads.read(f"{head}x-amz-content-sha256: {'a' * 64}\r\n\r\n".encode(), time.time()) is None
+
+
 def test_it_ends_when_it_says(world: World) -> None:
     url = signed(world.client(), seconds=60)
     assert fetch(url)[0] == fetch(url)[0] == 200
@@ -177,9 +246,20 @@ def plain_requests() -> tuple[bytes, ...]:
     with local_gateway(MemoryEngine(), settings()) as gateway:
         with Wire(gateway.host, gateway.port, ACCESS_KEY, SECRET_KEY) as wire:
             of_sdk = wire.head("HEAD", "/mine/x", {"amz-sdk-invocation-id": "12-ab", "range": "bytes=1-"})[0]
+            upload = wire.head("PUT", "/mine/x", DESCRIBED, sha256(b"two").hexdigest())[0]
+            listing = wire.head("GET", "/mine?list-type=2&prefix=a%2F&start-after=a%2Fb", {})[0]
+            part = wire.head("PUT", "/mine/x?partNumber=2&uploadId=ab", {"content-length": "0"})[0]
+            copy = wire.head("PUT", "/mine/y", {"x-amz-copy-source": "/mine/x", "content-length": "0"})[0]
     reads = raw(url), raw(sorted_url, "Connection: keep-alive\r\n"), raw("http://here/mine/x?v=1"), of_sdk
     return (
         *reads,
+        upload,
+        copy,
+        listing,
+        part,
+        raw("http://here/mine?marker=b&prefix="),
+        b"PUT" + raw("http://here/mine/x?x-amz-meta-a=b?prefix=c")[3:],
+        b"PUT /mine/x HTTP/1.1\r\nHost: here\r\nX-Amz-Meta-A: 1\r\nX-Amz-Content-SHA256: %b\r\n\r\n" % (b"a" * 64),
         b"PUT /mine/x HTTP/1.1\r\nHost: here\r\nContent-Length: 2\r\n\r\n",
         b"POST /mine/x?uploadId=1 HTTP/1.1\r\nHost: here\r\nContent-Length: 2\r\n\r\n",
         b"DELETE" + raw("http://here/mine/x")[3:],
@@ -194,11 +274,13 @@ PIECES = (
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
     *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
     *(b"\r\nRange: bytes=2-3", b"\r\nRANGE: -", b'\r\nIf-Match: "a"', b'\r\nif-none-match: "Signature=", *'),
+    *(b"&prefix=Signature=", b"&uploadId=%", b"?marker=", b"&partNumber=1"),
+    *(b"\r\nx-amz-meta-a: 2", b"\r\nX-Amz-Meta-B: a  b", b"\r\nx-amz-content-sha256: " + b"0" * 64),
 )
 
 
-@examples(max_examples=2200, deadline=None)
-@given(st.integers(0, 7), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
+@examples(max_examples=3800, deadline=None)
+@given(st.integers(0, 14), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
 def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     which: int, edits: list[tuple[int, int, bytes]]
 ) -> None:

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from gateway.s3.canonical import canonical_text
 from gateway.s3.errors import S3Error, render_error
 from gateway.s3.sigv4 import EMPTY_SHA256, Auth, PayloadMode, SigningKeys, verify
 from gateway.s3.target import Query, parse_target
@@ -340,6 +341,14 @@ def test_repeated_and_spaced_headers_are_signed_in_their_canonical_form() -> Non
     canonical = {**BASIC, "x-amz-meta-a": "a b c,d"}
     value = Signer().authorization("GET", "/b/k", [], canonical)
     check("GET", "/b/k", {**every, "authorization": value})
+
+
+@given(st.lists(st.text(" \t:a\xa0", max_size=4), min_size=1, max_size=3))
+def test_white_space_of_any_value_is_trimmed_and_made_single(values: list[str]) -> None:
+    headers = {f"h{number}": value for number, value in enumerate(values)}
+    words = [filter(None, value.replace("\t", " ").split(" ")) for value in values]
+    lines = canonical_text("GET", "/", "", headers, tuple(headers), "").split("\n")[3:-3]
+    assert lines == [f"{name}:{' '.join(each)}" for name, each in zip(headers, words, strict=True)]
 
 
 def test_the_cache_of_signing_keys_is_bounded_and_right_after_eviction() -> None:
