@@ -232,7 +232,9 @@ def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     headers, manner = head
     target = parse_target("/" + raw_query, "", None)
     query, all_headers = target.query, effective_headers(headers, target.query)
-    if encryption.is_mentioned(all_headers) or sigv2.is_signed(target, headers):
+    if encryption.may_hold_key(all_headers) or sigv2.is_signed(target, headers):  # a form is kept for long
+        return None
+    if method not in _WITH_BODY and encryption.is_mentioned(all_headers):  # a ready answer would not refuse it
         return None
     if _HASH in headers and _HASH in query.headers:  # it is the URL's that is signed, and the header may be a gap
         return None

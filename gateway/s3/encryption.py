@@ -75,6 +75,11 @@ def is_mentioned(headers: Mapping[str, str]) -> bool:
     return not headers.keys().isdisjoint(_WRITE_NAMES)
 
 
+def may_hold_key(headers: Mapping[str, str]) -> bool:
+    """One of the client's, for the object or for the source of a copy."""
+    return not headers.keys().isdisjoint((*_CUSTOMER_NAMES, *_SOURCE_NAMES))
+
+
 def wanted(headers: Mapping[str, str]) -> Wanted:
     """S3Error InvalidArgument, InvalidEncryptionAlgorithmError, NotImplemented (aws:kms)."""
     if not is_mentioned(headers):

@@ -228,7 +228,9 @@ def test_forms_are_bounded_and_hold_no_secret_of_a_client(world: World, monkeypa
     named = "".join(f"x-amz-server-side-encryption-customer-{name}: {value}\r\n" for name, value in sse.items())
     of_key = signed(world.client(), SSECustomerAlgorithm="AES256", SSECustomerKey=key)
     with_token = signed(world.client(token="any"))
-    for request in (raw("http://here/mine/x?X-Amz-Security-Token=any"), raw(with_token), raw(of_key, named)):
+    of_source = "x-amz-copy-source: /mine/y\r\n" + named.replace("x-amz-", "x-amz-copy-source-")
+    writes = [b"PUT" + raw("http://here/mine/x", more)[3:] for more in (named, of_source)]
+    for request in (raw("http://here/mine/x?X-Amz-Security-Token=any"), raw(with_token), raw(of_key, named), *writes):
         assert reads.read(request, time.time()) is None and not reads._forms
     wordy = raw("http://here/mine/x?" + "&".join(map(str, range(200))))
     assert reads.read(wordy, time.time()) and not reads._forms

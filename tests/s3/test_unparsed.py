@@ -107,6 +107,8 @@ REQUESTS: dict[str, tuple[int, Callable[[Rig], bytes]]] = {
     "described": (200, lambda rig: write(rig, x_amz_meta_of="mine", x_amz_checksum_crc32="EcqKZg==")),
     "presigned": (200, lambda rig: rig.request(method="PUT", more="Content-Length: 2\r\n") + b"ab"),
     "delete": (204, lambda rig: write(rig, "DELETE")),
+    "encrypted": (200, lambda rig: write(rig, x_amz_server_side_encryption="AES256")),
+    "encrypted by a service": (501, lambda rig: write(rig, x_amz_server_side_encryption="aws:kms")),
     "copy": (200, copy),
     "copy of nothing": (404, lambda rig: copy(rig, source="/mine/z")),
     "copy of what is no more": (412, lambda rig: copy(rig, x_amz_copy_source_if_match="other")),
