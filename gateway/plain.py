@@ -59,13 +59,13 @@ _PATH: Final = "/[!$->@-~]*"  # no space, '"', '#' or '?'
 _QUERY: Final = re.compile(r"(?:\?[!$-~]*)?")
 _PARTS: Final = re.compile(f"(GET|HEAD|PUT|POST|DELETE) ({_PATH})")
 _PREFLIGHT: Final = re.compile(f"OPTIONS ({_PATH}{_QUERY.pattern}) ")
-_FIELDS: Final = re.compile(r"HTTP/(1\.[01])((?:\r\n[0-9A-Za-z-]+: [!-~][ -~]*){1,64})\r\n\r\n")
+_FIELDS: Final = re.compile(r"HTTP/(1\.[01])((?:\r\n[0-9A-Za-z_-]+: [!-~][ -~]*){1,64})\r\n\r\n")
 _LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
 # Headers whose values are *gaps* in a form. Of these it reads only length and hash: so they are gaps only where they
 # are well-formed, and then one is to it as good as another.
 _OF_ANY: Final = (*CALL_IDS, "range", "if-match", "if-none-match", "x-forwarded-for")
 _OF_WRITES: Final = (
-    "content-md5", "x-amz-copy-source", "x-amz-meta-[0-9a-z-]++", *map(checksums.header_name, checksums.ALGORITHMS),
+    "content-md5", "x-amz-copy-source", "x-amz-meta-[0-9a-z_-]++", *map(checksums.header_name, checksums.ALGORITHMS),
     "x-amz-decoded-content-length", rf"content-length(?=: {_LENGTH.pattern}\r)", rf"{_HASH}(?=: [0-9a-f]{{64}}\r)",
 )  # fmt: skip
 _OWN, _OWN_OF_WRITES = (
@@ -73,9 +73,11 @@ _OWN, _OWN_OF_WRITES = (
     for names in (_OF_ANY, _OF_ANY + _OF_WRITES)
 )
 _GAPS: Final = {"content-length": "1", _HASH: "0" * 64}  # what stands in them; else "-"
-# Parameters whose values are gaps. No read of an object has one, so none is of a gist: its partNumber comes alone.
-_PLACE_NAMES: Final = r"prefix|continuation-token|start-after|(?:key-|version-id-)?marker|uploadId"
-_PLACES: Final = re.compile(rf"((?:^\?|&)(?:{_PLACE_NAMES}|partNumber(?==\d+&uploadId=))=)[!$%'-~]*")
+# Parameters whose values are gaps: of lists, and of uploads. No read of an object has one, so none is of a gist.
+_PLACES, _PLACES_OF_WRITES = (
+    re.compile(rf"((?:^\?|&)(?:{names})=)[!$%'-~]*")
+    for names in ("prefix|continuation-token|start-after|marker|key-marker|version-id-marker", "uploadId|partNumber")
+)
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
 _SIGNATURE_CHARS: Final = 64
@@ -159,7 +161,7 @@ class PlainRequests:
         name, signature = _named(method, common)
         known, query = self._forms.get(name), None
         if known is None:
-            common, query = _without_places(common)
+            common, query = _without_places(common, _PLACES_OF_WRITES if method in _WITH_BODY else _PLACES)
         if query is not None:
             name, signature = _named(method, common)
             known = self._forms.get(name)
@@ -207,10 +209,10 @@ def _named(method: str, common: str) -> tuple[tuple[str, ...], str]:
     return (method, before, signed, after[_SIGNATURE_CHARS:]), after[:_SIGNATURE_CHARS]
 
 
-def _without_places(common: str) -> tuple[str, Query | None]:
+def _without_places(common: str, places: re.Pattern[str]) -> tuple[str, Query | None]:
     """And its query with them, if it has any. S3Error."""
     raw_query, space, fields = common.partition(" ")
-    left, count = _PLACES.subn(lambda place: place[1], raw_query)
+    left, count = places.subn(lambda place: place[1], raw_query)
     return (left + space + fields, parse_target("/" + raw_query, "", None).query) if count else (common, None)
 
 

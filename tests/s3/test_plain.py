@@ -36,7 +36,7 @@ from tests.s3.local_gateway import ACCESS_KEY, REGION, SECRET_KEY, local_gateway
 from tests.s3.memory_engine import MemoryEngine
 from tests.s3.wire import Wire
 
-DESCRIBED = {"content-length": "3", "content-md5": "uKn3Fdu2T9XFbneDxoIKYQ==", "x-amz-meta-mtime": "1"}
+DESCRIBED = {"content-length": "3", "content-md5": "uKn3Fdu2T9XFbneDxoIKYQ==", "x-amz-meta-made_at": "1"}
 
 
 class MovedClock(SystemClock):
@@ -165,6 +165,15 @@ def test_lists_of_one_second_share_a_form_and_each_is_of_the_place_that_it_has_s
     assert re.findall(b"<Key>(.*?)</Key>", fetch(of_y)[1]) == [b"y"]
 
 
+@pytest.mark.parametrize("query", ["uploadId=a{0}&partNumber={0}", "partNumber={0}&uploadId=a{0}"])
+def test_parts_share_a_form(query: str) -> None:
+    reads = plain.PlainRequests(Callers({}, None), None)
+    for number in "12":
+        said = reads.read(b"PUT" + raw("http://here/mine/x?" + query.format(number))[3:], 0.0)
+        assert said is not None and said.target.query == {"uploadId": f"a{number}", "partNumber": number}
+    assert len(reads._forms) == 1
+
+
 def test_the_part_that_a_read_wants_is_of_its_gist() -> None:
     reads = plain.PlainRequests(Callers({}, None), None)
     first, second = (reads.read(raw(f"http://here/mine/x?partNumber={number}"), 0.0) for number in (1, 2))
@@ -270,7 +279,7 @@ def plain_requests() -> tuple[bytes, ...]:
 
 
 PIECES = (
-    *(bytes([one]) for one in b"\0\t\n\r #%&+,/0:=?Aa\x7f\xe4"),
+    *(bytes([one]) for one in b"\0\t\n\r #%&+,/0:=?A_a\x7f\xe4"),
     *(b"", b"\r\n", b"\r\n\r\n", b"Signature=", b"&X-Amz-Signature=", b"&acl", b"&response-expires=1"),
     *(b"?content-length=1", b"\r\nExpect: 100-continue", b"\r\nConnection: Keep-Alive", b"\r\ntraceparent: 0"),
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
