@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from aiohttp import HttpVersion11, web
 
-from gateway.handlers.call import Call
+from gateway.handlers.call import Call, Trace
 from gateway.handlers.responses import XML_TYPE, Sent, as_s3_error, close_if_unread, xml
 from gateway.s3.errors import render_error
 from gateway.s3.xml import DECLARATION
@@ -77,6 +77,13 @@ def _open_transport(call: Call) -> asyncio.Transport | None:
     return None if transport is None or transport.is_closing() else transport
 
 
+def _error_document(trace: Trace, error: Exception) -> bytes:
+    """Not in the frame that has caught the error: that would hold it, and it the frame."""
+    mapped = as_s3_error(error, trace)
+    trace.error = mapped.code
+    return render_error(mapped, resource=trace.path, request_id=trace.request_id)
+
+
 async def answer_in_time(call: Call, work: Awaitable[Document]) -> web.StreamResponse:
     """The XML document that `work` returns. Raises what that does before the answer has begun; ConnectionError."""
     limit = asyncio.timeout(None)
@@ -89,9 +96,7 @@ async def answer_in_time(call: Call, work: Awaitable[Document]) -> web.StreamRes
             raise ConnectionResetError from None
         if patience.response is None:
             raise
-        mapped = as_s3_error(error, call.trace)
-        call.trace.error = mapped.code
-        body = render_error(mapped, resource=call.trace.path, request_id=call.trace.request_id)
+        body = _error_document(call.trace, error)
     finally:
         patience.timer.cancel()
     if patience.response is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import hashlib
 import logging
 import socket
@@ -19,8 +20,10 @@ import pytest
 from botocore.exceptions import ClientError
 
 from gateway.app import CLIENT_GONE
+from gateway.handlers.call import Call
 from gateway.handlers.downloads import WRITE_BYTES
 from gateway.port import Engine
+from gateway.s3.errors import S3Error
 from objstore.engine.admission import DELETES_AT_ONCE, LINES
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo
@@ -267,6 +270,27 @@ def test_a_long_completion_that_fails_says_so_in_its_body() -> None:
         answer = wire.answer()
         assert (answer.status, answer.code) == (200, "PreconditionFailed")
         assert wire.request("HEAD", "/bucket/k").status == 404
+
+
+def test_a_long_completion_that_is_refused_leaves_nothing_for_the_collector(monkeypatch: pytest.MonkeyPatch) -> None:
+    engine, gate = MemoryEngine(), asyncio.Event()
+
+    async def refuse(*_: object, **__: object) -> None:
+        await gate.wait()
+        raise S3Error("InvalidPart")
+
+    monkeypatch.setattr(engine, "complete_upload", refuse)
+    gc.collect()
+    gc.disable()
+    try:
+        with serving(engine, patience_s=0.02) as (gateway, wire):
+            wire.send(complete_request(wire))
+            wire.wait_for(TWO_SPACES)
+            gateway.loop.call_soon_threadsafe(gate.set)
+            assert wire.answer().code == "InvalidPart"
+        assert not any(type(one) is Call and one.engine is engine for one in gc.get_objects())
+    finally:
+        gc.enable()
 
 
 def test_a_quick_completion_fails_with_its_status() -> None:
