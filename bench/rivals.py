@@ -93,7 +93,7 @@ ROWS = (
     Row("copy", MIB, 16, 256),
     Row("put", 64 * MIB, 4),
     Row("multipart", 16 * MIB, 4),
-    Row("copy", 16 * MIB, 4, 16),
+    Row("copy", 16 * MIB, 4, 64),  # objstore clones each a hundred times at most
     Row("get", 64 * MIB, 4, 8),
     Row("range", 16 * MIB, 16, 16),
     Row("mixed", 4 * KIB, 16, 500),

@@ -155,11 +155,22 @@ class Engine(Protocol):
         """Change what is known of a version (tags, lock), not its bytes; its id as shown. `edit` as above. `event`: how
         notifications call it, if they tell of it."""
 
-    async def renew_object(
-        self, base: ObjectInfo, headers: dict[str, str], tags: Mapping[str, str], condition: WriteCondition
+    async def clone_object(
+        self,
+        bucket: str,
+        key: str,
+        source: ObjectInfo,
+        headers: dict[str, str],
+        *,
+        body: AsyncIterator[Buffer] | None = None,
+        known_md5: bytes | None = None,
+        finish: Finish = ...,
+        condition: WriteCondition = ALWAYS,
+        tags: Mapping[str, str] | None = None,
+        lock: Lock = NO_LOCK,
     ) -> ObjectInfo | None:
-        """A copy of `base` to itself, unencrypted and unlocked, that moves no byte. None: it has to, and nothing was
-        done. Superseded unless `base` is still there."""
+        """What `put_object` makes of the bytes of `source`, unencrypted, without writing them. None: they have to be
+        written, and nothing was done. `body`: these bytes, where the MD5 is not known or `finish` needs them."""
 
     async def rename_object(
         self,

@@ -1,10 +1,11 @@
-"""CopyObject and UploadPartCopy: the bytes flow from the engine to the engine through bounded buffers."""
+"""CopyObject and UploadPartCopy: a clone, or bytes that flow from the engine to the engine through bounded buffers."""
 
 from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
 from typing import NamedTuple
 
 from aiohttp import web
@@ -24,11 +25,12 @@ from gateway.s3.metadata import checksum_headers, copied_headers
 from gateway.s3.ranges import Slice, parse_copy_range
 from gateway.s3.reads import version_headers
 from gateway.s3.router import copy_source
+from objstore.engine.cloning import is_clonable
 from objstore.engine.sealing import Sealing
 from objstore.engine.types import ObjectInfo, WriteCondition
 from objstore.model import limits, notification
 from objstore.model.errors import IsDeleteMarker, NoSuchKey, NoSuchVersion, Superseded, Unavailable
-from objstore.model.records import NO_LOCK, Lock
+from objstore.model.records import Lock
 from objstore.ports import Buffer
 
 ATTEMPTS = 8  # to copy an object to itself while others change it
@@ -43,7 +45,7 @@ class _Transfer:
         self._algorithm = algorithm
         self._hasher = checksums.hasher(algorithm) if algorithm else None
 
-    async def chunks(self) -> AsyncIterator[Buffer]:
+    async def chunks(self) -> AsyncGenerator[Buffer, None]:
         try:
             async for chunk in self._source:
                 if self._hasher is not None:
@@ -115,26 +117,38 @@ async def _prepared(call: Call) -> _Copy:
 async def _copied(call: Call, copy: _Copy) -> Document:
     info, sealing = copy.info, copy.sealing
     algorithm = _named_algorithm(call.headers) or _stored_algorithm(info) or call.settings.default_checksum
-    made = await _renewed(call, copy, algorithm) or await _transferred(call, copy, algorithm)
+    made = await _cloned(call, copy, algorithm) or await _transferred(call, copy, algorithm)
     body = answers.copy_object(made.etag, made.modified_ms, checksum_headers(made.headers))
     beside = {**version_headers(made), **_source_headers(info), **shown(call, sealing)}
     return Document(body, beside | await expiration_headers(call, made))
 
 
-async def _renewed(call: Call, copy: _Copy, algorithm: str | None) -> ObjectInfo | None:
-    """None: it is no copy to itself, or one that needs the bytes."""
-    known = _known_checksum(copy.info, algorithm)
-    if copy.condition.if_still is None or copy.sealing is not None or copy.lock != NO_LOCK or known is None:
+async def _cloned(call: Call, copy: _Copy, algorithm: str | None) -> ObjectInfo | None:
+    """None: the bytes have to be written. They are read only for an ETag or a checksum that the source has not."""
+    info = copy.info
+    if copy.sealing is not None or not is_clonable(info, call.bucket, call.key):
         return None
-    return await call.engine.renew_object(copy.info, copy.headers | known, copy.tags, copy.condition)
+    md5, known = _known(copy, algorithm)
+    transfer = _Transfer(call, info, Slice(0, info.size, info.size), algorithm if known is None else None)
+    async with aclosing(transfer.chunks()) as chunks:
+        return await call.engine.clone_object(
+            call.bucket,
+            call.key,
+            info,
+            copy.headers | (known or {}),
+            body=chunks if md5 is None or known is None else None,
+            known_md5=md5,
+            finish=transfer.finish,
+            condition=copy.condition,
+            tags=copy.tags,
+            lock=copy.lock,
+        )
 
 
 async def _transferred(call: Call, copy: _Copy, algorithm: str | None) -> ObjectInfo:
-    """Bytes that come out of verified cells (INV-10) are not hashed again: that would be half of a copy's work."""
     info = copy.info
-    is_alike = bool(info.blobs) and info.sealed is None and copy.sealing is None
-    known = _known_checksum(info, algorithm) if is_alike else None
-    transfer = _Transfer(call, info, Slice(0, info.size, info.size), None if known else algorithm)
+    md5, known = _known(copy, algorithm)
+    transfer = _Transfer(call, info, Slice(0, info.size, info.size), algorithm if known is None else None)
     return await call.engine.put_object(
         call.bucket,
         call.key,
@@ -142,7 +156,7 @@ async def _transferred(call: Call, copy: _Copy, algorithm: str | None) -> Object
         info.size,
         copy.headers | (known or {}),
         condition=copy.condition,
-        known_md5=bytes.fromhex(info.etag) if is_alike and _MD5.fullmatch(info.etag) else None,
+        known_md5=md5,
         finish=transfer.finish,
         tags=copy.tags,
         lock=copy.lock,
@@ -151,10 +165,15 @@ async def _transferred(call: Call, copy: _Copy, algorithm: str | None) -> Object
     )
 
 
-def _known_checksum(info: ObjectInfo, algorithm: str | None) -> dict[str, str] | None:
-    """The headers that a copy would get by that algorithm. None: it takes the bytes to tell."""
+def _known(copy: _Copy, algorithm: str | None) -> tuple[bytes | None, dict[str, str] | None]:
+    """The MD5 of the copy, and the headers that it gets by that algorithm; None: it takes the bytes to tell.
+    Bytes that come out of verified cells (INV-10) are not hashed again: that would be half of a copy's work."""
+    info = copy.info
+    if not info.blobs or info.sealed is not None or copy.sealing is not None:
+        return None, None
     known = checksum_headers(info.headers)
-    return known if algorithm == _stored_algorithm(info) and checksums.COMPOSITE not in known.values() else None
+    is_same = algorithm == _stored_algorithm(info) and checksums.COMPOSITE not in known.values()
+    return bytes.fromhex(info.etag) if _MD5.fullmatch(info.etag) else None, known if is_same else None
 
 
 def _changes(call: Call, sealing: Sealing | None) -> bool:

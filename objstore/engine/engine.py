@@ -11,6 +11,7 @@ from collections.abc import Callable
 from objstore.engine.adopting import Adoption
 from objstore.engine.append import Appends
 from objstore.engine.buckets import Buckets
+from objstore.engine.cloning import Clones
 from objstore.engine.folders import Folders
 from objstore.engine.listed import Listed
 from objstore.engine.lists import Lists
@@ -25,7 +26,6 @@ from objstore.engine.reach import Reachability
 from objstore.engine.reading import BlobReader
 from objstore.engine.registers import Registers
 from objstore.engine.renaming import Renames
-from objstore.engine.renewing import Renewals
 from objstore.engine.short_circuit import ShortCircuit
 from objstore.engine.uploads import Uploads
 from objstore.engine.uses import Scanning, Storing
@@ -59,6 +59,7 @@ class Operations:
         keys = ObjectKeys(metered, registers, clock)
         self._objects = objects = Objects(metered, keys, self._buckets, writer, reader, clock, random)
         appends = Appends(keys, self._buckets, objects, writer)
+        clones = Clones(registers, keys, self._buckets, objects, writer, clock, random)
         self._folders = Folders(registers, registers.still)
         lists = Lists(registers, self._buckets, self._folders)
         self._walks = Walks(registers)
@@ -79,7 +80,7 @@ class Operations:
         self.watch = watching.begin
         self.is_unchanged = watching.is_unchanged
         self.amend_object = objects.amend
-        self.renew_object = Renewals(keys, self._buckets, objects).renew
+        self.clone_object = guarded.clone(clones.clone) if usage is not None else clones.clone
         self.read = objects.read
         self.peek_data = objects.peek
         self.delete_object = objects.delete

@@ -70,4 +70,5 @@ def info_of(
         version.sealed,
         version.part_checksums,
         version.version_id,
+        version.borrowed,
     )

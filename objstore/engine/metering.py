@@ -94,18 +94,28 @@ class Guarded:
             known = self._buckets.cached(bucket_name)
             if known is not None and self._quotas.know(bucket_name, known) is None:
                 return work(bucket_name, key, body, size, *rest, **options)
-
-            async def exactly(bucket: BucketState) -> Need:
-                if bucket.versioning == ENABLED:
-                    return Need(size, 1)
-                found = await self._registers.read(RegisterKey(bucket.id, Space.OBJECT, key.encode()))
-                old = find(state_of(body_of(found)), NULL)
-                return Need(size - old.size, int(old.marker)) if old is not None else Need(size, 1)
-
-            run = partial(work, bucket_name, key, body, size, *rest, **options)
-            return self._within(bucket_name, Need(size, 1), exactly, run)
+            return self._placing(bucket_name, key, size, partial(work, bucket_name, key, body, size, *rest, **options))
 
         return cast(Work, guarded)
+
+    def clone(self, work: Work) -> Work:
+        """It counts as any copy does, though it takes no room on the disks."""
+
+        def guarded(bucket_name: str, key: str, source: ObjectInfo, *rest: Any, **options: Any) -> Awaitable[Any]:
+            run = partial(work, bucket_name, key, source, *rest, **options)
+            return self._placing(bucket_name, key, source.size, run)
+
+        return cast(Work, guarded)
+
+    def _placing(self, bucket_name: str, key: str, size: int, run: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+        async def exactly(bucket: BucketState) -> Need:
+            if bucket.versioning == ENABLED:
+                return Need(size, 1)
+            found = await self._registers.read(RegisterKey(bucket.id, Space.OBJECT, key.encode()))
+            old = find(state_of(body_of(found)), NULL)
+            return Need(size - old.size, int(old.marker)) if old is not None else Need(size, 1)
+
+        return self._within(bucket_name, Need(size, 1), exactly, run)
 
     def append(self, work: Work) -> Work:
         async def guarded(

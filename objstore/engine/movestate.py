@@ -1,4 +1,4 @@
-"""What renaming does to the states of the keys that take part in it. Pure.
+"""What renaming and cloning do to the states of the keys that take part in it. Pure.
 
 A rename moves no byte: the version appears under the target with the blobs that were stored under another key, their
 *home*, and the source lets go of it. What is stored says of itself under which key it was (its envelopes do), so the
@@ -11,6 +11,8 @@ register of the home stays the one that is asked whether a blob is garbage. It l
     arrived   at the target, put there by the very change that makes the version: the rename is done, which is what all
               others look at. It goes when the source has let go.
 
+A clone (engine/cloning.py) takes only the first of these.
+
 INV-24: a version that names a blob of another key is covered there by a `Lent` with its key, from before it is made
 until after it is gone.
 INV-25: at each moment exactly one of source and target shows the version. What becomes of a rename whose gateway dies
@@ -22,16 +24,26 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import groupby
+from typing import NamedTuple
 
 import msgspec
 
+from objstore.engine.types import ObjectInfo
 from objstore.model.errors import Conflict, TooManyRenames
 from objstore.model.ids import BlobId
 from objstore.model.manifest import BlobRef
 from objstore.model.records import NO_MOVES, Arrived, Borrowed, KeyState, Leaving, Lent, Moves, ObjectVersion
 
-LENT_MAX = 500  # of one key: its register holds what is known of all of them, and is written whole
-LENT_BLOBS_MAX = 30_000  # ... and the same of their blobs, some 45 bytes each
+
+class Most(NamedTuple):
+    """That one key lends. Its register holds what is known of all of it, and is written whole."""
+
+    loans: int
+    blobs: int  # some 45 bytes each
+
+
+FOR_RENAMES = Most(500, 30_000)
+FOR_CLONES = Most(100, 3_000)  # they leave room for renames, which have no other way
 
 
 class StillLeaving(Conflict):
@@ -49,7 +61,7 @@ class NotCovered(Conflict):
 # --- whose a blob is
 
 
-def homes_of(version: ObjectVersion, key: bytes) -> tuple[bytes, ...]:
+def homes_of(version: ObjectVersion | ObjectInfo, key: bytes) -> tuple[bytes, ...]:
     """Of each blob of a version of `key`."""
     if not version.borrowed:
         return (key,) * len(version.blobs)
@@ -62,6 +74,13 @@ def borrowed_from(homes: Iterable[bytes], key: bytes) -> tuple[Borrowed, ...]:
     return tuple(Borrowed(b"" if home == key else home, count) for home, count in runs) if {*homes} - {key} else ()
 
 
+def by_home(version: ObjectVersion | ObjectInfo, key: bytes) -> dict[bytes, list[BlobRef]]:
+    found: dict[bytes, list[BlobRef]] = {}
+    for blob, home in zip(version.blobs, homes_of(version, key), strict=True):
+        found.setdefault(home, []).append(blob)
+    return found
+
+
 def own_blobs(version: ObjectVersion) -> tuple[BlobRef, ...]:
     """Those that were stored under the version's key."""
     return tuple(blob for blob, home in zip(version.blobs, homes_of(version, b""), strict=True) if not home)
@@ -69,6 +88,13 @@ def own_blobs(version: ObjectVersion) -> tuple[BlobRef, ...]:
 
 def lent_ids(state: KeyState) -> set[BlobId]:
     return {blob.id for one in moves_of(state).lent for blob in one.blobs}
+
+
+def check_held(state: KeyState, blobs: Iterable[BlobRef]) -> None:
+    """NotCovered unless a further version of this key may name them without a new loan."""
+    held = lent_ids(state) | {blob.id for version in state.versions for blob in version.blobs}
+    if not held.issuperset(blob.id for blob in blobs):
+        raise NotCovered("the object was written anew or deleted while it was copied")
 
 
 # --- the states
@@ -82,15 +108,15 @@ def has_arrived(state: KeyState, id: bytes) -> bool:
     return any(one.id == id for one in moves_of(state).arrived)
 
 
-def lending(state: KeyState, id: bytes, to: bytes, blobs: Collection[BlobRef]) -> KeyState:
+def lending(state: KeyState, id: bytes, to: bytes, blobs: Collection[BlobRef], most: Most) -> KeyState:
     """The home lends these blobs. NotCovered, TooManyRenames."""
     moves = moves_of(state)
     covered = lent_ids(state) | {blob.id for version in state.versions for blob in own_blobs(version)}
     if not covered.issuperset(blob.id for blob in blobs):
         raise NotCovered("the object was written anew or deleted while it was renamed")
     many = sum(len(one.blobs) for one in moves.lent)
-    if len(moves.lent) >= LENT_MAX or many + len(blobs) > LENT_BLOBS_MAX:
-        text = f"{len(moves.lent)} objects that were renamed have their bytes from this key"
+    if len(moves.lent) >= most.loans or many + len(blobs) > most.blobs:
+        text = f"{len(moves.lent)} objects that were renamed or copied have their bytes from this key"
         raise TooManyRenames(f"{text}; copy the object, and delete it")
     return _with(state, msgspec.structs.replace(moves, lent=(*moves.lent, Lent(id, to, tuple(blobs)))))
 
@@ -106,9 +132,15 @@ def arrived(state: KeyState, id: bytes, source: bytes) -> KeyState:
 
 def departed(state: KeyState, id: bytes) -> KeyState:
     """The source has let go of the version; what it has lent to that rename can only be given back."""
+    state = made(state, id)
+    return _with(state, msgspec.structs.replace(moves_of(state), leaving=None))
+
+
+def made(state: KeyState, id: bytes) -> KeyState:
+    """The version for which this was lent has been made, and cannot be made again."""
     moves = moves_of(state)
     lent = tuple(msgspec.structs.replace(one, made=True) if one.id == id else one for one in moves.lent)
-    return _with(state, msgspec.structs.replace(moves, leaving=None, lent=lent))
+    return _with(state, msgspec.structs.replace(moves, lent=lent))
 
 
 def stayed(state: KeyState, id: bytes) -> KeyState:
@@ -128,7 +160,7 @@ def received(state: KeyState, id: bytes) -> KeyState:
 
 
 def returned(state: KeyState, id: bytes, blobs: Collection[BlobId]) -> tuple[KeyState, tuple[BlobRef, ...]]:
-    """The home gets these blobs back that it has lent to a rename; with them those that nothing needs any more."""
+    """The home gets these blobs back that it has lent under this id; with them those that nothing needs any more."""
     moves = moves_of(state)
     lent = []
     back: list[BlobRef] = []

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
 
 import msgspec
 
@@ -24,10 +24,13 @@ from objstore.engine.keystate import (
     written,
 )
 from objstore.engine.movestate import (
+    Most,
     StillLeaving,
     departed,
     has_arrived,
+    lending,
     lent_ids,
+    made,
     moves_of,
     received,
     returned,
@@ -37,6 +40,7 @@ from objstore.engine.uses import Changing
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError, Unavailable
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
+from objstore.model.manifest import BlobRef
 from objstore.model.records import KeyState, Leaving, Lent, RegisterKey, Retired, Space, Value
 from objstore.ports import Clock
 from objstore.register.change import Change, Outcome, body_of
@@ -48,6 +52,26 @@ _MADE, _NEVER = b"made", b"never"
 
 def object_key(bucket: BucketId, key: bytes) -> RegisterKey:
     return RegisterKey(bucket, Space.OBJECT, key)
+
+
+# --- loans
+
+
+async def lend(
+    registers: Changing, home: RegisterKey, id: bytes, to: bytes, blobs: Collection[BlobRef], most: Most
+) -> None:
+    """NotCovered, TooManyRenames."""
+    await registers.change(home, _turning(lambda state: lending(state, id, to, blobs, most)), op=id)
+
+
+async def note_made(registers: Changing, home: RegisterKey, id: bytes) -> None:
+    await registers.change(home, _turning(lambda state: made(state, id)))
+
+
+async def give_back(registers: Changing, homes: Iterable[RegisterKey], id: bytes, now_ms: int) -> None:
+    """What was lent for a version that is known not to be made, now or later."""
+    for home in homes:
+        await registers.change(home, _returning(id, None, now_ms))
 
 
 # --- the ends of renames: for gateways, and for the repairer where a gateway died
@@ -65,8 +89,7 @@ async def settle(registers: Changing, key: RegisterKey, leaving: Leaving, now_ms
 async def abandon(registers: Changing, key: RegisterKey, id: bytes, homes: Iterable[bytes], now_ms: int) -> None:
     """Of a rename that was refused by its target, or did not get as far: nothing is left of it."""
     await registers.change(key, _staying(id))
-    for home in homes:
-        await registers.change(object_key(key.bucket, home), _returning(id, None, now_ms))
+    await give_back(registers, [object_key(key.bucket, home) for home in homes], id, now_ms)
 
 
 async def finish(registers: Changing, key: RegisterKey, leaving: Leaving, now_ms: int) -> None:
@@ -138,27 +161,27 @@ def _departing(leaving: Leaving, now_ms: int) -> Change:
 
 
 def _staying(id: bytes) -> Change:
-    def change(body: bytes) -> Outcome:
-        state = state_of(body)
-        return turned(state, stayed(state, id))
-
-    return change
+    return _turning(lambda state: stayed(state, id))
 
 
 def _receiving(id: bytes) -> Change:
-    def change(body: bytes) -> Outcome:
-        state = state_of(body)
-        return turned(state, received(state, id))
-
-    return change
+    return _turning(lambda state: received(state, id))
 
 
 def _returning(id: bytes, blobs: frozenset[BlobId] | None, now_ms: int) -> Change:
+    def turn(state: KeyState) -> KeyState:
+        after, garbage = returned(state, id, lent_ids(state) if blobs is None else blobs)
+        return msgspec.structs.replace(after, retired=(*after.retired, *(Retired(blob, now_ms) for blob in garbage)))
+
+    return lambda body: msgspec.structs.replace(_turning(turn)(body), frees=True)
+
+
+def _turning(turn: Callable[[KeyState], KeyState]) -> Change:
+    """`turn` leaves the versions as they are."""
+
     def change(body: bytes) -> Outcome:
         state = state_of(body)
-        after, garbage = returned(state, id, lent_ids(state) if blobs is None else blobs)
-        retired = (*after.retired, *(Retired(blob, now_ms) for blob in garbage))
-        return turned(state, msgspec.structs.replace(after, retired=retired))
+        return turned(state, turn(state))
 
     return change
 

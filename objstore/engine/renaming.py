@@ -32,11 +32,20 @@ from objstore.engine.keystate import (
     placed,
     settled_state,
     state_of,
-    turned,
     written,
 )
-from objstore.engine.movestate import NotCovered, arrived, borrowed_from, homes_of, leaving, lending, moves_of
-from objstore.engine.moving import ObjectKeys, abandon, finish, object_key, take_back
+from objstore.engine.movestate import (
+    FOR_RENAMES,
+    NotCovered,
+    arrived,
+    borrowed_from,
+    by_home,
+    homes_of,
+    leaving,
+    lending,
+    moves_of,
+)
+from objstore.engine.moving import ObjectKeys, abandon, finish, lend, object_key, take_back
 from objstore.engine.objects import Objects
 from objstore.engine.registers import Registers
 from objstore.engine.sealing import Renew
@@ -120,7 +129,7 @@ class Renames:
         removal = tell.of(KeyState(), notification.REMOVED, version, now).events
         migration = migration_of(one.bucket.config)
         going = Leaving(id, one.target, version.version_id, removal, migration, one.bucket_name)
-        lent = _by_home(version, one.source)
+        lent = by_home(version, one.source)
         own = lent.pop(one.source, [])
         lent.pop(one.target, None)
 
@@ -129,7 +138,7 @@ class Renames:
             if _wanted(now_there, one) != version:
                 raise _Changed
             check_unlocked(version.lock, now, bypass=False)
-            after = lending(now_there, id, one.target, own) if own else now_there
+            after = lending(now_there, id, one.target, own, FOR_RENAMES) if own else now_there
             return beside(leaving(after, going))
 
         await self._keys.change(key, depart, op=id)
@@ -137,7 +146,7 @@ class Renames:
         try:
             for home, blobs in lent.items():
                 begun.append(home)
-                await self._lend(one, home, id, blobs)
+                await lend(self._registers, object_key(one.bucket.id, home), id, one.target, blobs, FOR_RENAMES)
             made = await self._arrive(one, id, version, value.data[at : at + length], now)
         except (NotFound, Conflict):
             # Only a refusal is a proof that it has not arrived, and will not.
@@ -149,7 +158,7 @@ class Renames:
         await finish(self._registers, key, going, self._clock.wall_ms())
         if removal:
             self._objects.on_event(key)
-        for home, blobs in _by_home(version, one.source).items():
+        for home, blobs in by_home(version, one.source).items():
             if home != one.source:
                 with contextlib.suppress(ObjstoreError):  # the rename is made
                     await self._give_back(one, home, blobs)
@@ -161,13 +170,6 @@ class Renames:
         loans = [loan for loan in lent if loan.to == one.source and any(blob.id in ids for blob in loan.blobs)]
         for loan in loans[:-1]:
             await take_back(self._registers, key, loan, self._clock.wall_ms())
-
-    async def _lend(self, one: _Rename, home: bytes, id: bytes, blobs: list[BlobRef]) -> None:
-        def lend(body: bytes) -> Outcome:
-            state = state_of(body)
-            return turned(state, lending(state, id, one.target, blobs))
-
-        await self._registers.change(object_key(one.bucket.id, home), lend, op=id)
 
     async def _arrive(self, one: _Rename, id: bytes, version: ObjectVersion, data: bytes, now: int) -> bytes:
         """The id of the rename that this operation has made."""
@@ -243,11 +245,4 @@ def _wanted(state: KeyState, one: _Rename) -> ObjectVersion:
     check(one.source_condition, found)
     if found is None:
         raise NoSuchKey(f"there is no object {one.source.decode()!r} in bucket {one.bucket_name!r}")
-    return found
-
-
-def _by_home(version: ObjectVersion, key: bytes) -> dict[bytes, list[BlobRef]]:
-    found: dict[bytes, list[BlobRef]] = {}
-    for blob, home in zip(version.blobs, homes_of(version, key), strict=True):
-        found.setdefault(home, []).append(blob)
     return found

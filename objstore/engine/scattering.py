@@ -66,7 +66,7 @@ class BlobLabel:
     about: dict[str, str]
 
 
-def _hash(cells: Iterable[Buffer], digest: Digest) -> None:
+def hash_into(cells: Iterable[Buffer], digest: Digest) -> None:
     for cell in cells:
         digest(cell)
 
@@ -149,9 +149,9 @@ class SegmentWriter:
         if left < self._ref.k or (left == self._ref.k and self._lacks_room()):
             raise self._too_few(left)
         if digest is not None and windows.size <= HASH_INLINE_BYTES_MAX:
-            _hash(windows.cells, digest)
+            hash_into(windows.cells, digest)
         elif digest is not None:  # nodes need not wait for it
-            self._hashing = asyncio.get_running_loop().run_in_executor(None, _hash, windows.cells, digest)
+            self._hashing = asyncio.get_running_loop().run_in_executor(None, hash_into, windows.cells, digest)
         if windows.is_last:
             await self._queue(windows)
         else:

@@ -10,7 +10,7 @@ import msgspec
 
 from objstore.model.ids import BucketId, NodeId
 from objstore.model.manifest import BlobRef
-from objstore.model.records import NO_LOCK, ListEntry, Lock, decode_entries
+from objstore.model.records import NO_LOCK, Borrowed, ListEntry, Lock, decode_entries
 from objstore.model.sealed import Sealed
 
 
@@ -77,6 +77,7 @@ class ObjectInfo(msgspec.Struct, frozen=True):
     sealed: Sealed | None = None  # encrypted: `size` and `parts` are of the plain bytes, `blobs` and `data` are not
     part_checksums: bytes = b""  # digests of the parts one after the other, if known
     id: bytes = b""  # of the version, also of one that is shown as "null"
+    borrowed: tuple[Borrowed, ...] = ()  # as of `ObjectVersion`
 
     def __repr__(self) -> str:
         return f"<{self.bucket}/{self.key} {self.version_id}: {self.size} bytes, {self.etag}>"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import product
 
@@ -15,16 +16,18 @@ from cryptography.hazmat.primitives.hashes import MD5, Hash
 
 from objstore.codec.erasure import get_codec
 from objstore.engine.admission import Ticket
+from objstore.engine.calls import in_parallel
 from objstore.engine.convoys import Convoys
 from objstore.engine.exact import ExactReader
 from objstore.engine.peers import Peers
 from objstore.engine.scattering import BlobLabel, Digest, SegmentWriter
+from objstore.engine.tasks import Bell
 from objstore.model import limits
 from objstore.model.cores import Starved, never_starved
-from objstore.model.errors import InsufficientStorage
+from objstore.model.errors import InsufficientStorage, ObjstoreError
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
-from objstore.wire.messages import FragErase
+from objstore.wire.messages import FragErase, FragLocate, FragLocated, Reply
 
 log = logging.getLogger(__name__)
 
@@ -33,6 +36,8 @@ CLIENT_S = 0.1  # a window that takes longer to come is of a slow client, for wh
 FEW_SEGMENTS = 4  # see `Convoys`
 WAITING_TIMES = 4
 ERASE_PAUSES_S = (0.0, 0.1, 0.5, 2.0)  # before each try
+ASKED_SEGMENTS = 16  # at a time, whether they are whole
+ASKED_S = 0.5  # as long as a write waits for an owner
 
 
 class BlobWriter:
@@ -127,6 +132,37 @@ class BlobWriter:
             raise
         finally:
             writer.forget_errors()
+
+    async def are_whole(self, blobs: Sequence[BlobRef]) -> bool:
+        """Whether they are as safe as if they were written now: every owner says that it has its shard."""
+        is_whole = True
+
+        async def ask(segment: tuple[BlobRef, int]) -> None:
+            nonlocal is_whole
+            if is_whole and not await self._is_whole(*segment):
+                is_whole = False
+
+        await in_parallel(ASKED_SEGMENTS, [(ref, number) for ref in blobs for number in range(ref.segments)], ask)
+        return is_whole
+
+    async def _is_whole(self, ref: BlobRef, segment: int) -> bool:
+        topology = self._peers.topology
+        owners = topology.data_owners(topology.partition_of_blob(ref.id, segment))
+        if not all(self._peers.are_up(owners)):
+            return False
+        bell, lacking, request = Bell(), set(range(len(owners))), FragLocate(ref.id, segment)
+
+        def told(node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
+            has_it = isinstance(reply, FragLocated) and owners.index(node) in reply.shards
+            if has_it:
+                lacking.discard(owners.index(node))
+            if not (has_it and lacking):
+                bell.ring()
+
+        for node in owners:
+            self._peers.send(node, request, b"", told)
+        await bell.wait(ASKED_S)
+        return not lacking
 
     def discard(self, blobs: tuple[BlobRef, ...]) -> None:
         """Begin to delete fragments of blobs that were never offered to a register, or finally refused by it.

@@ -81,6 +81,7 @@ class ReadThrough:
         engine.append_object = self._after_copy(engine.append_object, always=True)
         engine.rename_object = self._after_copies(engine.rename_object)
         engine.put_object = self._after_copy(engine.put_object)
+        engine.clone_object = self._after_copy(engine.clone_object)
         engine.complete_upload = self._after_copy(engine.complete_upload)
         engine.delete_object = self._after_copy(engine.delete_object)
         engine.purge_versions = self._after_copy(engine.purge_versions)

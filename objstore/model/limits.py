@@ -23,6 +23,7 @@ INLINE_SIZE_MAX = 32 * KIB  # up to here the bytes travel inside the register
 INLINE_KEPT_MAX = 64 * KIB  # ... those of all versions of a key together: each read of the newest brings them along
 EVENTS_PER_KEY_MAX = 100  # notifications of one key that are still to be told; of more the oldest go, and are counted
 EVENT_KEPT_MS = 7 * 86_400_000  # ... and how long a target that does not answer is tried
+CLONE_SIZE_MIN = 8 * MIB  # of a copy to another key that shares the blobs of its source
 VERSIONS_MAX = 10_000  # of one key: its register holds what is known of all of them, and is written whole
 KEY_STATE_BYTES_MAX = 3584 * KIB  # ... and the same in bytes; deletes, locks and recent operations need room beside it
 

@@ -135,7 +135,7 @@ class ObjectVersion(msgspec.Struct, frozen=True, array_like=True):
     inline: int = 0  # bytes of an inline body as they are kept, where that is not `size`
     sealed: Sealed | None = None  # encrypted; sizes here are of the plain bytes, those of blobs of the sealed ones
     part_checksums: bytes = b""  # digests of the parts one after the other, of the algorithm of `headers`; or b""
-    borrowed: tuple[Borrowed, ...] = ()  # of all its blobs, once it was renamed; (): they are its own
+    borrowed: tuple[Borrowed, ...] = ()  # of all its blobs, once renamed or cloned; (): they are its own
 
 
 class Retired(msgspec.Struct, frozen=True, array_like=True):
@@ -154,12 +154,12 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Lent(msgspec.Struct, frozen=True, array_like=True):
-    """Blobs that were stored under this key and that a version of another key may name, by a rename."""
+    """Blobs that were stored under this key and that a version of another key may name, by a rename or as a clone."""
 
-    id: bytes  # UUIDv7 of the rename
+    id: bytes  # UUIDv7 of the rename, or the copy
     to: bytes  # the other key
     blobs: tuple[BlobRef, ...]
-    made: bool = False  # the rename was made: it cannot be made again
+    made: bool = False  # that was made: it cannot be made again
 
 
 class Leaving(msgspec.Struct, frozen=True, array_like=True):
@@ -181,7 +181,7 @@ class Arrived(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Moves(msgspec.Struct, frozen=True, array_like=True):
-    """Renames from and to a key: see engine/movestate.py."""
+    """Renames from and to a key, and its loans: see engine/movestate.py."""
 
     lent: tuple[Lent, ...] = ()
     leaving: Leaving | None = None

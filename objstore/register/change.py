@@ -35,6 +35,7 @@ class Outcome(msgspec.Struct, frozen=True):
     kept: tuple[tuple[int, int], ...] = ()  # (offset, length) of pieces of the old inline data that follow `data`
     ids_floor: int = 0  # refuse operations with ids born up to this ballot time, from now on
     stamped: Callable[[bytes], bytes] | None = None  # makes `body` of the ballot of the round, if that is part of it
+    frees: bool = False  # it is the way to give space back, so it needs no room, as a tombstone does not
 
 
 Change = Callable[[bytes], Outcome]
@@ -83,6 +84,7 @@ class Decision(msgspec.Struct, frozen=True):
     unknown: bool = False
     above: int = 0
     kept: tuple[tuple[int, int], ...] = ()
+    frees: bool = False
 
     def joined(self, old: bytes) -> bytes:
         """The new inline data, given the old."""
@@ -131,7 +133,8 @@ def apply(
     body = outcome.stamped(ballot.pack()) if outcome.stamped is not None else outcome.body
     state = encode(Register(body, ops, floor, max(ids_floor, outcome.ids_floor)))
     new = Value(outcome.listing, state, outcome.data or b"")
-    return Decision(new, outcome.result, keep_data=outcome.data is None or bool(outcome.kept), kept=outcome.kept)
+    keep_data = outcome.data is None or bool(outcome.kept)
+    return Decision(new, outcome.result, keep_data=keep_data, kept=outcome.kept, frees=outcome.frees)
 
 
 def _ids_floor(register: Register) -> int:

@@ -67,4 +67,5 @@ class Combined(Generic[Who]):
 
 def _is_whole(outcome: Outcome) -> bool:
     """It needs nothing of the value before it or of its round, and a later one leaves nothing of it but the body."""
-    return outcome.data is not None and not outcome.kept and outcome.stamped is None and not outcome.ids_floor
+    is_special = outcome.kept or outcome.stamped or outcome.ids_floor or outcome.frees
+    return outcome.data is not None and not is_special

@@ -290,7 +290,7 @@ class WriteRound(_Round):
     the promises of one process come from few nodes, which sync more of them at a time.
 
     Who is full says so with his promise, and is sent no new value. When one is, all are asked, and nothing is sent
-    unless a majority has room: of an operation that ends as FULL nobody holds anything. What takes no room (a
+    unless a majority has room: of an operation that ends as FULL nobody holds anything. What gives room back (as a
     tombstone), what settles what is there, and what an earlier round may have begun goes to everybody.
     """
 
@@ -423,7 +423,8 @@ class WriteRound(_Round):
         return self._write(value if new is None else new._replace(data=self._decision.joined(value.data)))
 
     def _write(self, value: Value) -> list[Send]:
-        if self._changes and self._first and (value.listing or value.data):
+        assert self._decision is not None
+        if self._changes and self._first and (value.listing or value.data) and not self._decision.frees:
             self._new = value
             return self._look_for_room()
         return self._send_value(value)

@@ -13,6 +13,7 @@ from objstore.model.survey import Damage, DamageKind, DamagePage, HurtShard, Why
 from objstore.repair.dispatcher import Dispatcher
 from objstore.repair.inventory import Inventory, segments_of
 from objstore.repair.parking import Parked
+from objstore.repair.record import blobs_of
 from objstore.repair.slices import give_way, has_time, sliced
 from objstore.repair.tally import Harm
 
@@ -90,10 +91,9 @@ async def pages(inventory: Inventory, dispatcher: Dispatcher, as_of_ms: int, now
 def _describe(inventory: Inventory, dispatcher: Dispatcher, key: bytes, place: int, now: float) -> Damage:
     bucket, name = name_of(inventory, key)
     code = inventory.code
-    record = inventory.record(key)
     flawed = [
         segment
-        for ref in (record.blobs if record is not None else ())
+        for ref in blobs_of(inventory.record(key)).values()
         for segment in segments_of(ref)
         if segment in inventory.flaws and inventory.flaws[segment].debt
     ]

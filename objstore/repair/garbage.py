@@ -3,8 +3,8 @@
     retired   a register says "no longer mine" since longer than the delay. A linearizable read confirms that this
               is chosen; then the fragments go on every node, and last the entry in the register. A node that is out
               is not waited for (the entries would pile up); what it brings back are orphans.
-    renamed   what a key has lent to others by renames comes back when they do not name it, and is retired then; renames
-              that were cut short are settled: objstore/engine/moving.py.
+    lent      what a key has lent to others by renames and clones comes back when they do not name it, and is retired
+              then; renames that were cut short are settled: objstore/engine/moving.py.
     over      uploads and buckets that have ended, with their parts, objects and registers: objstore/repair/endings.py.
     orphans   fragments that no register was ever seen to name, old enough that no upload can still be under way:
               first the key's register is made to refuse ids as old as theirs, so that a late commit is refused; then
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import TypeAlias
 
@@ -33,8 +33,7 @@ from objstore.engine.uses import Changing
 from objstore.model import limits
 from objstore.model.errors import Corrupt, ObjstoreError
 from objstore.model.ids import BlobId, BucketId, uuid7_ms
-from objstore.model.manifest import BlobRef
-from objstore.model.records import Attempt, KeyState, Moves, RegisterKey, Space
+from objstore.model.records import Attempt, KeyState, Lent, Moves, RegisterKey, Space
 from objstore.model.survey import Returning
 from objstore.ports import Clock
 from objstore.register.change import Change, Outcome, body_of
@@ -57,6 +56,7 @@ PER_ROUND_MIN = 32
 ROUNDS = 60  # of a second each, over which what is due at once is spread
 SWEPT_PER_ROUND = 4000  # registers with garbage that are looked at, on average: some 15 ms
 DRAINED_AGE_S = 600.0  # orphans of which a drained node has a fragment: it is waited for to be empty
+MOVES_AGAIN_S = 5.0  # by then the survey has mostly seen what a look at renames and loans has changed
 RETIRED_MAX = 256  # a register that names more lets go of what is deleted on some nodes; the rest become orphans
 
 
@@ -91,7 +91,7 @@ class Garbage:
         self._late: list[tuple[Collect, list[bytes]]] = []  # what the last slow look has found, and is still to go
         self._waiting: OrderedDict[bytes, None] = OrderedDict()  # registers that were found due
         self._rounds_to_sweep = 0
-        self._undecided: dict[bytes, float] = {}  # registers whose attempts are looked at again later
+        self._undecided: dict[bytes, float] = {}  # registers whose attempts and loans are looked at again later
         self.returning = Returning()
 
     @property
@@ -188,18 +188,17 @@ class Garbage:
         return self._undecided.get(key, now) <= now and (attempted or self._is_moved(key, record, horizon))
 
     def _is_moved(self, key: bytes, record: Record, horizon: int) -> bool:
-        """Whether a rename from or to it is to be looked at."""
+        """Whether a rename from or to it, or a loan, is to be looked at."""
         moves = record.moves
         if moves is None:
             return False
         begun = [*moves.arrived, *((moves.leaving,) if moves.leaving is not None else ())]
         return any(uuid7_ms(one.id) <= horizon for one in begun) or any(
-            uuid7_ms(one.id) <= horizon and not self._names_all(key[:17] + one.to, one.blobs) for one in moves.lent
+            self._seems_over(key, one, horizon) for one in moves.lent
         )
 
-    def _names_all(self, key: bytes, blobs: Iterable[BlobRef]) -> bool:
-        record = self._inventory.record(key)
-        return record is not None and {blob.id for blob in record.blobs}.issuperset(blob.id for blob in blobs)
+    def _seems_over(self, home: bytes, lent: Lent, horizon: int) -> bool:
+        return uuid7_ms(lent.id) <= horizon and self._inventory.loans.seems_over(home, lent)
 
     async def _each(self, keys: Collection[bytes], run: Collect, may_act: Callable[[], bool]) -> None:
         async def one(key: bytes) -> None:
@@ -219,10 +218,11 @@ class Garbage:
         """Retired blobs, and attempts that are settled."""
         state = state_of(body_of(await self._registers.read(key)))
         if state.moves is not None:
-            self._undecided[key.pack()] = self._clock.monotonic() + self._settings.orphan_round_s
+            self._undecided[key.pack()] = self._clock.monotonic() + MOVES_AGAIN_S
             await self._collect_moves(key, state, state.moves, horizon)
         kept = lent_ids(state) | {blob.id for version in state.versions for blob in version.blobs}
         due = [retired.blob for retired in state.retired if retired.at_ms <= horizon and retired.blob.id not in kept]
+        due = [ref for ref in due if not self._inventory.knows(ref.id)]  # a recovery may have lost a loan
         gone = await self._deletion.blobs(due)
         if len(state.retired) > RETIRED_MAX:
             gone.update(ref.id for ref in due if self._deletion.begun(ref.id))
@@ -241,7 +241,7 @@ class Garbage:
             await settle(self._registers, key, leaving, now_ms)
         await forget_arrivals(self._registers, key, state, horizon, now_ms)
         for lent in moves.lent:
-            if uuid7_ms(lent.id) <= horizon and (leaving is None or leaving.id != lent.id):
+            if self._seems_over(key.pack(), lent, horizon) and (leaving is None or leaving.id != lent.id):
                 await take_back(self._registers, key, lent, now_ms)
 
     # --- orphans ---

@@ -22,13 +22,13 @@ from objstore.model.cluster import ErasureCode
 from objstore.model.ids import BlobId, BucketId, NodeId
 from objstore.model.manifest import BlobRef
 from objstore.model.notification import Waiting
-from objstore.model.records import Space
 from objstore.placement.topology import Topology
 from objstore.register.forgetting import Tombstone
 from objstore.repair.holdings import Holdings
+from objstore.repair.loans import Loans
 from objstore.repair.parking import Parking
 from objstore.repair.planner import Agenda, SegmentView
-from objstore.repair.record import Record
+from objstore.repair.record import Record, blobs_of, is_part
 from objstore.repair.redundancy import Copy, Shortfall, replica_level, shortfall_of
 from objstore.repair.tally import Flaw, FlawSummary, Harm, Tally, Verdict
 from objstore.repair.usage import UsageTally
@@ -53,6 +53,7 @@ class Inventory:
         self.agenda = Agenda()
         self.parking = Parking()
         self.garbage: dict[bytes, Record] = {}  # registers that name something to be collected
+        self.loans = Loans(self.record)
         self.ended_uploads: dict[bytes, Record] = {}
         self.ended_buckets: dict[BucketId, bytes] = {}  # and the register that says so
         self._uploads: dict[bytes, int] = {}  # registers of an upload (one), by its id
@@ -126,8 +127,8 @@ class Inventory:
             del self._of_uploads[partition][key]
         if record is not None and record.upload:
             self._of_uploads.setdefault(partition, {})[key] = record
-        before = _blobs_of(old)
-        after = _blobs_of(record)
+        before = blobs_of(old)
+        after = blobs_of(record)
         for blob in before:
             if blob not in after:
                 self._drop_user(blob, key)
@@ -145,6 +146,9 @@ class Inventory:
         elif old is not None and old.dead is not None:
             del self.tombstones[partition][key]
         self._note_endings(key, old, record)
+        for home in self.loans.turn(key, old, record):
+            lender = self.record(home)
+            self._note_endings(home, lender, lender)
         self.usage.turn(key, old, record)
 
     def _note_left(self, ref: BlobRef) -> None:
@@ -155,7 +159,7 @@ class Inventory:
 
     def _note_endings(self, key: bytes, old: Record | None, new: Record | None) -> None:
         """Keep what garbage collection looks at."""
-        counted = self._parts if _is_part(key) else self._uploads
+        counted = self._parts if is_part(key) else self._uploads
         for record, step in ((old, -1), (new, +1)):
             if record is not None and record.upload:
                 counted[record.upload] = counted.get(record.upload, 0) + step
@@ -175,9 +179,9 @@ class Inventory:
         if new.waiting:
             self.pending[key] = new.waiting
         self.ended_buckets.update(dict.fromkeys(new.ended_buckets, key))
-        if new.ended and not _is_part(key):
+        if new.ended and not is_part(key):
             self.ended_uploads[key] = new
-        elif new.ended or new.attempts or new.moves or (new.retired and not _is_part(key)):
+        elif new.ended or new.attempts or (new.retired and not is_part(key)) or self.loans.is_unsettled(key, new):
             self.garbage[key] = new
 
     def end_parts(self, partition: int) -> None:
@@ -185,7 +189,7 @@ class Inventory:
         again when the only node that had accepted its end is no owner any more."""
         table = self._of_uploads.get(partition, {})
         is_over = {one.upload: True for one in table.values() if one.ended}
-        is_over |= {one.upload: one.ended for key, one in table.items() if not _is_part(key)}
+        is_over |= {one.upload: one.ended for key, one in table.items() if not is_part(key)}
         for key, part in [(key, one) for key, one in table.items() if one.ended != is_over.get(one.upload, False)]:
             turned = msgspec.structs.replace(part, blobs=part.aside, aside=part.blobs, ended=not part.ended)
             self.set_record(partition, key, turned)
@@ -336,7 +340,7 @@ class Inventory:
         record, partition = self.record(key), self._partition_of_key.get(key)
         summary, steps = self._summaries.get(key), 1
         if summary is None and record is not None and record.blobs:
-            blobs = _blobs_of(record)
+            blobs = blobs_of(record)
             if self._unlisted and not self._unlisted.keys().isdisjoint(blobs):
                 return steps
             flaws = [self.flaws.get(segment) for ref in blobs.values() for segment in segments_of(ref)]
@@ -414,7 +418,7 @@ class Inventory:
         if not stray:
             return {}
         tables = self._of_uploads.values()
-        return {key: one for table in tables for key, one in table.items() if one.upload in stray and _is_part(key)}
+        return {key: one for table in tables for key, one in table.items() if one.upload in stray and is_part(key)}
 
     def listed(self) -> Iterator[bytes]:
         """Every segment that some node holds a fragment of."""
@@ -490,11 +494,3 @@ class Inventory:
 def segments_of(ref: BlobRef) -> Iterator[bytes]:
     for number in range(ref.segments):
         yield ref.id + number.to_bytes(4, "big")
-
-
-def _is_part(key: bytes) -> bool:
-    return key[16] == Space.PART
-
-
-def _blobs_of(record: Record | None) -> dict[BlobId, BlobRef]:
-    return {ref.id: ref for ref in record.blobs} if record is not None else {}

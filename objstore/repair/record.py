@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from objstore.model.ids import BucketId
+from objstore.model.ids import BlobId, BucketId
 from objstore.model.manifest import BlobRef
 from objstore.model.notification import Waiting
 from objstore.model.quota import BucketQuota
-from objstore.model.records import Attempt, Moves, Retired
+from objstore.model.records import Attempt, Moves, Retired, Space
 from objstore.model.usage import NO_USE, Use
 from objstore.register.forgetting import Tombstone
 
@@ -32,5 +32,14 @@ class Record(msgspec.Struct, frozen=True, gc=False):  # a tuple would be looked 
     quota: BucketQuota | None = None  # of a bucket name
     reports: bool = False  # of a bucket name: inventories are to be written
     waiting: tuple[Waiting, ...] = ()  # of an object: events that are still to be delivered
-    moves: Moves | None = None  # of an object: renames
+    moves: Moves | None = None  # of an object: renames and loans
     buried: bool = False  # an object that was deleted during a migration: only that is left to be known
+
+
+def blobs_of(record: Record | None) -> dict[BlobId, BlobRef]:
+    """Each once: versions may share them."""
+    return {ref.id: ref for ref in record.blobs} if record is not None else {}
+
+
+def is_part(key: bytes) -> bool:
+    return key[16] == Space.PART

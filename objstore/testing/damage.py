@@ -24,7 +24,7 @@ def flip_bit(folders: Mapping[str, Path], bucket: str, key: str, segment: int, s
     """Flip one bit in the first cell of that shard of the newest version of the object.
 
     `folders`: data folder by node name. Returns the name of the node that had it. NotFound if no node has: small
-    objects live in the metadata and have no shards."""
+    objects live in the metadata and have no shards, and those of a renamed or cloned one bear its first key."""
     wanted = [
         place
         for place in _envelopes(folders)

@@ -179,6 +179,10 @@ class MemoryBlobs:
         ref = BlobRef(blob, size, "zfec", 4, 2, limits.CELL_SIZE, limits.SEGMENT_SIZE)
         return ref, hashlib.md5(data if hashed else b"", usedforsecurity=False).digest()
 
+    async def are_whole(self, blobs: Sequence[BlobRef]) -> bool:
+        """As nodes said a while ago: they may have been collected since."""
+        return True
+
     def discard(self, blobs: tuple[BlobRef, ...]) -> None:
         for ref in blobs:
             self.bytes.pop(ref.id, None)

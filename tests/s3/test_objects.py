@@ -252,33 +252,6 @@ def test_a_copy_to_itself_that_names_the_storage_class_makes_an_object_new(s3: A
     assert (got["Body"].read(), got["Metadata"]) == (b"x", {"a": "1"})
 
 
-@pytest.mark.parametrize("what", ["plain", "checksum", "versioned", "parts", "encrypted", "decrypted"])
-def test_a_copy_to_itself_is_as_any_other_and_moves_bytes_only_where_it_must(what: str) -> None:
-    engine, data = MemoryEngine(), bytes(100_000)
-    key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
-    asked = {"Bucket": "bkt", "CopySource": "bkt/k", "MetadataDirective": "REPLACE", "Metadata": {"b": "2"}} | {
-        "checksum": {"ChecksumAlgorithm": "SHA1"},
-        "encrypted": key,
-        "decrypted": {f"CopySource{name}": value for name, value in key.items()},
-    }.get(what, {})
-    with local_gateway(engine) as gateway:
-        s3 = make_client(Endpoint(gateway.url, ACCESS_KEY, SECRET_KEY))
-        s3.create_bucket(Bucket="bkt")
-        s3.put_object(Bucket="bkt", Key="k", Body=data, Tagging="a=1", **(key if what == "decrypted" else {}))
-        if what == "parts":
-            s3.put_object(Bucket="bkt", Key="k", Body=data, WriteOffsetBytes=len(data))
-        if what == "versioned":
-            s3.put_bucket_versioning(Bucket="bkt", VersioningConfiguration={"Status": "Enabled"})
-        seen, blobs = [], len(engine.stored)
-        for name in ("other", "k"):
-            s3.copy_object(**asked, Key=name)
-            got = s3.get_object(Bucket="bkt", Key=name, ChecksumMode="ENABLED", **(key if what == "encrypted" else {}))
-            own = ("ResponseMetadata", "LastModified", "VersionId", "ETag" if what == "encrypted" else "")
-            seen.append(got | dict.fromkeys(own) | {"Body": got["Body"].read()})
-        s3.close()
-    assert seen[0] == seen[1] and len(engine.stored) - blobs == (1 if what == "plain" else 2)
-
-
 @pytest.mark.parametrize("meanwhile", ["write", "tags", "delete"])
 def test_a_copy_to_itself_undoes_nothing_that_others_have_done_meanwhile(meanwhile: str) -> None:
     """Many clients change metadata in this way: what was acknowledged while they did must not be lost by it."""

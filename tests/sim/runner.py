@@ -133,11 +133,12 @@ async def _account(cluster: SimCluster, work: Workload, faults: Faults, versions
 
 @contextlib.contextmanager
 def small_sizes() -> Iterator[None]:
-    """Everything a good deal smaller, so that small bodies have many segments, stripes, streams and parts, that
-    partitions are reserved for a few keys, and that registers which have given something up are forgotten too."""
+    """Everything a good deal smaller, so that small bodies have many segments, stripes, streams, parts and clones,
+    that partitions are reserved for a few keys, and that registers which have given something up are forgotten too."""
     with (
         patch.multiple(limits, INLINE_SIZE_MAX=4 * KIB, INLINE_KEPT_MAX=6 * KIB, CELL_SIZE=8 * KIB),
         patch.multiple(limits, SEGMENT_SIZE=64 * KIB, PART_SIZE_MIN=50_000, WRITE_TIME_MAX_MS=3000),
+        patch.object(limits, "CLONE_SIZE_MIN", 0),
         patch.object(scattering, "ONE_SHOT_BYTES_MAX", 14 * KIB),
         patch.object(reserving, "CREATIONS", 1),
     ):

@@ -8,6 +8,7 @@ outcome nobody knows, may still come to take its place.)
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import msgspec
@@ -16,7 +17,7 @@ from objstore.engine.engine import Engine
 from objstore.engine.types import Deleted, ObjectInfo, VersionEntry
 from objstore.model.errors import GivenUp, NoSuchKey, NotFound, ObjstoreError
 from objstore.model.records import BucketState
-from tests.sim.workload import UNKNOWN, Workload, body, make_bucket, read_all
+from tests.sim.workload import UNKNOWN, Workload, make_bucket, read_all, store
 
 KEYS = ("v", "v/w")
 SIZES = (0, 900, 3500, 3500, 20_000, 90_000)
@@ -54,9 +55,11 @@ class Versions:
         for _ in range(self.work.operations // 2):
             await asyncio.sleep(random.uniform(0, self.work.pause_s))
             key = random.choice(KEYS)
-            match random.choice(("put", "put", "put", "put", "hide", "remove", "read", "read")):
+            match random.choice(("put", "put", "put", "copy", "hide", "remove", "read", "read")):
                 case "put":
                     await self._put(key)
+                case "copy" if self.stored:
+                    await self._copy(key, *random.choice(list(self.stored)))
                 case "hide":
                     await self._delete(key, None)
                 case "remove" if self.stored:
@@ -64,13 +67,19 @@ class Versions:
                 case "read" if self.stored:
                     await self._read(*random.choice(list(self.stored)))
 
-    async def _put(self, key: str) -> None:
+    async def _copy(self, to: str, key: str, version: str) -> None:
+        gateway = await self.work.gateway()
+        with suppress(*UNKNOWN, NotFound):
+            source = await self.work.cluster.at(gateway, lambda engine: engine.head_object(self.bucket, key, version))
+            await self._put(to, source)
+
+    async def _put(self, key: str, source: ObjectInfo | None = None) -> None:
         work, random = self.work, self.work.cluster.random
-        data = random.randbytes(random.choice(SIZES))
+        data = random.randbytes(random.choice(SIZES)) if source is None else work.history.contents[source.etag]
         etag = work.history.body(data)
 
         async def operation(engine: Engine) -> ObjectInfo:
-            return await engine.put_object(self.bucket, key, body(data), len(data), {})
+            return await store(engine, self.bucket, key, data, source)
 
         try:
             info = await work.history.run("put", await work.gateway(), operation)

@@ -6,11 +6,12 @@ Uploads are in uploads.py, buckets that come and go in buckets.py.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from math import inf
 
-from objstore.engine.engine import Engine
+from objstore.engine.engine import Engine, Operations
 from objstore.engine.types import ALWAYS, ObjectInfo, ObjectPage, WriteCondition
 from objstore.model.errors import (
     BucketAlreadyExists,
@@ -18,7 +19,6 @@ from objstore.model.errors import (
     NoSuchKey,
     ObjstoreError,
     PreconditionFailed,
-    Superseded,
     Unavailable,
 )
 from tests.sim.cluster import Gone, SimCluster
@@ -43,6 +43,23 @@ async def body(data: bytes, pause_s: float = 0.0, step: int = 30_000) -> AsyncIt
 async def read_all(engine: Engine, info: ObjectInfo, offset: int = 0, length: int | None = None) -> bytes:
     size = info.size - offset if length is None else length
     return b"".join([bytes(piece) async for piece in engine.read(info, offset, size)])
+
+
+async def store(
+    engine: Operations,
+    bucket: str,
+    key: str,
+    data: bytes,
+    source: ObjectInfo | None = None,
+    condition: WriteCondition = ALWAYS,
+    pause_s: float = 0.0,
+) -> ObjectInfo:
+    """`source`: these are its bytes, so it is a clone where that can be, as with CopyObject."""
+    if source is not None:
+        md5 = hashlib.md5(data, usedforsecurity=False).digest()
+        if made := await engine.clone_object(bucket, key, source, {}, known_md5=md5, condition=condition):
+            return made
+    return await engine.put_object(bucket, key, body(data, pause_s), len(data), {}, condition=condition)
 
 
 @dataclass
@@ -112,8 +129,15 @@ class Workload:
         if self.quiet and not isinstance(error, TimeoutError):
             self.history.complain(f"{what} failed though nothing went wrong: {error!r}")
 
-    async def put(self, gateway: str, key: str, data: bytes | None = None, condition: str | None = None) -> bool:
-        """True if it was acknowledged."""
+    async def put(
+        self,
+        gateway: str,
+        key: str,
+        data: bytes | None = None,
+        condition: str | None = None,
+        source: ObjectInfo | None = None,
+    ) -> bool:
+        """True if it was acknowledged. `source`: see `store`."""
         random, history = self.cluster.random, self.history
         data = random.randbytes(random.choice(SIZES)) if data is None else data
         condition = self._condition(key) if condition is None else condition
@@ -122,9 +146,7 @@ class Workload:
         etag, start = history.body(data), history.now()
 
         async def operation(engine: Engine) -> ObjectInfo:
-            return await engine.put_object(
-                self.bucket, key, body(data, pause_s), len(data), {}, condition=write_condition(condition)
-            )
+            return await store(engine, self.bucket, key, data, source, write_condition(condition), pause_s)
 
         try:
             async with asyncio.timeout(patience_s):
@@ -216,20 +238,7 @@ class Workload:
             data = await self.history.run("get", gateway, lambda engine: read_all(engine, info))
         except (*UNKNOWN, NoSuchKey):
             return
-        target = KEYS[self.cluster.random.randrange(self.keys)]
-        if target != key or not await self._renew(gateway, info):
-            await self.put(gateway, target, data)
-
-    async def _renew(self, gateway: str, info: ObjectInfo) -> bool:
-        """A copy to itself that takes over the blobs: it changes no ETag, so it is a read. False: it takes a put."""
-        start = self.history.now()
-        try:
-            made = await self.history.run("put", gateway, lambda engine: engine.renew_object(info, {}, {}, ALWAYS))
-        except (*UNKNOWN, Superseded):
-            return True
-        if made is not None:
-            self._record(info.key, Op("read", start, self.history.now(), made.etag))
-        return made is not None
+        await self.put(gateway, KEYS[self.cluster.random.randrange(self.keys)], data, source=info)
 
     async def count(self, gateway: str) -> None:
         """Compare and swap: nobody may count from a value that is not the newest."""

@@ -2,6 +2,7 @@
 
 sim             random clusters, faults and clients (tests/sim/runner.py)
 explorer        random schedules of the register's messages (tests/sim/explorer.py)
+interleaved     two gateways on the same keys, beside garbage collection that never waits (tests/sim/interleaved)
 ambush NAME     a rare situation, made likely (tests/sim/ambush)
 pytest NODE     named tests; the seed plays no part
 calm            a cluster without faults: here canaries keep quiet, or they would be too easy
@@ -41,6 +42,10 @@ def find_lane(lane: str) -> Look:
         from tests.sim import explorer
 
         return lambda seed: [found[1] for found in (explorer.explore(range(seed, seed + 1)),) if found]
+    if kind == "interleaved":
+        from tests.sim.interleaved.story import interleaved
+
+        return interleaved
     if kind == "pytest":
         import pytest
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.sim.canaries import (
     planted_append,
+    planted_clones,
     planted_engine,
     planted_nodes,
     planted_notify,
@@ -17,6 +18,7 @@ from tests.sim.canaries.canary import Canary
 CANARIES: tuple[Canary, ...] = (
     *planted_registers.CANARIES,
     *planted_rename.CANARIES,
+    *planted_clones.CANARIES,
     *planted_nodes.CANARIES,
     *planted_engine.CANARIES,
     *planted_append.CANARIES,

@@ -51,9 +51,8 @@ CANARIES = (
                 "return frozenset(blob.id for blob in lent.blobs)",
             ),
         ),
-        "ambush renames",
+        "interleaved",
         "INV-24: the home takes back what the target names",
-        limit=20,
         quick=True,
     ),
     Canary(

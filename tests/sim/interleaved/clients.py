@@ -28,7 +28,7 @@ from objstore.model.errors import (
 )
 from tests.sim.interleaved.registers import cut_off_after
 from tests.sim.interleaved.steps import KEYS, Content, Step
-from tests.sim.workload import body
+from tests.sim.workload import body, store
 
 BUCKET = "b"
 ONLY_IF_NEW = WriteCondition(if_none_match="*")
@@ -135,13 +135,27 @@ class Clients:
         for _ in range(TRIES):
             try:
                 info, data = await _fetch(engine, KEYS[at])
-                still = WriteCondition(if_still=info)
-                await engine.put_object(BUCKET, KEYS[at], body(data), len(data), {}, condition=still)
+                await store(engine, BUCKET, KEYS[at], data, info, WriteCondition(if_still=info))
             except Superseded:
                 continue
             except ObjstoreError:
                 pass
             return
+
+    async def _clone(self, at: int) -> None:
+        """A read, and a write of what it found, to any key."""
+        engine, only_new, to = self._engine(), self._is_only_new(), self._random.randrange(len(KEYS))
+        try:
+            info, data = await _fetch(engine, KEYS[at])
+        except ObjstoreError:
+            return
+        await self._write(
+            lambda: store(engine, BUCKET, KEYS[to], data, info, ONLY_IF_NEW if only_new else ALWAYS),
+            kind="put",
+            at=to,
+            value=_numbers(data),
+            only_new=only_new,
+        )
 
     async def _complete(self, at: int) -> None:
         """An upload of one part. The client repeats its request until it is answered, through any gateway."""

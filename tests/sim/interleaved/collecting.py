@@ -20,6 +20,7 @@ from objstore.model.records import RegisterKey, Space
 from objstore.ports import Clock
 from objstore.register.change import body_of
 from objstore.repair.garbage import Garbage
+from objstore.repair.loans import Loans
 from objstore.repair.settings import RepairSettings
 from tests.sim.interleaved.registers import DistantRegisters, LabelledBlobs
 
@@ -35,7 +36,9 @@ class Collector:
         self._bucket = bucket_key(bucket)
         self._ended: dict[BucketId, bytes] = {}
         nodes: Any = None
-        inventory: Any = SimpleNamespace(ended_buckets=self._ended)
+        inventory: Any = SimpleNamespace(
+            ended_buckets=self._ended, loans=Loans(lambda key: None), knows=lambda blob: False
+        )
         self._garbage = Garbage(nodes, registers, inventory, clock, RepairSettings(ErasureCode(4, 2)))
         self._endings = self._garbage._endings
         deletion: Any = _Deletion(blobs)

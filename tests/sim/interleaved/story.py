@@ -38,6 +38,7 @@ MOODS = (
     Mood({"put": 1, "get": 2, "delete": 1, "rename": 2, "append": 2, "complete": 2, "repeat": 1, "copy": 2}, 0.6),
     Mood({"rename": 4, "put": 1}, 0.03),
     Mood({"complete": 3, "repeat": 1, "put": 2, "get": 1}, 0.6),
+    Mood({"clone": 6, "put": 2, "complete": 1, "delete": 2, "rename": 2, "append": 1, "copy": 1}, 0.6),
 )
 
 
@@ -120,10 +121,11 @@ async def _make_again(engine: Operations) -> None:
 
 @contextlib.contextmanager
 def _small_limits() -> Iterator[None]:
-    """Nothing is remembered for long, and small bodies lie in blobs."""
+    """Nothing is remembered for long, and small bodies lie in blobs and are cloned."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(buckets, "CACHE_S", 0.0)
         patch.setattr(limits, "OPS_KEPT_MAX", 2)
         patch.setattr(limits, "INLINE_SIZE_MAX", 2000)
+        patch.setattr(limits, "CLONE_SIZE_MIN", 0)
         patch.setattr(limits, "PART_SIZE_MIN", 1)
         yield

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
+from objstore.engine import movestate
 from objstore.engine.keystate import placed, removed
 from objstore.engine.movestate import (
-    LENT_MAX,
+    FOR_RENAMES,
     NotCovered,
     arrived,
     borrowed_from,
@@ -14,7 +17,6 @@ from objstore.engine.movestate import (
     has_arrived,
     homes_of,
     leaving,
-    lending,
     moves_of,
     own_blobs,
     received,
@@ -28,6 +30,8 @@ from objstore.model.records import KeyState, Leaving, ObjectVersion
 
 KEY, OTHER, THIRD = b"key", b"other", b"third"
 ONE, TWO = b"1" * 16, b"2" * 16
+
+lending = partial(movestate.lending, most=FOR_RENAMES)
 
 
 def blob(number: int) -> BlobRef:
@@ -78,7 +82,7 @@ def test_only_what_a_key_answers_for_can_be_lent() -> None:
 
 def test_a_key_lends_no_more_than_its_register_can_hold() -> None:
     state = KeyState((version(1),))
-    for number in range(LENT_MAX):
+    for number in range(FOR_RENAMES.loans):
         state = lending(state, number.to_bytes(16, "big"), OTHER, [blob(1)])
     with pytest.raises(TooManyRenames, match="500 objects"):
         lending(state, ONE, OTHER, [blob(1)])

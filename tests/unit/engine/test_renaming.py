@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from objstore.engine.keystate import state_of
-from objstore.engine.movestate import LENT_MAX, moves_of
+from objstore.engine.movestate import FOR_RENAMES, moves_of
 from objstore.engine.moving import settle, take_back
 from objstore.engine.sealing import new_sealing
 from objstore.engine.types import WriteCondition
@@ -332,7 +332,7 @@ def test_a_bucket_is_not_deleted_with_an_object_that_is_renamed_meanwhile(last: 
 
 def test_a_name_lends_to_no_more_than_can_be_kept() -> None:
     async def work(engine: MemoryEngine) -> None:
-        for number in range(LENT_MAX):
+        for number in range(FOR_RENAMES.loans):
             await put(engine, "log", BIG)
             await engine.rename_object("b", "log", f"log.{number}")
         await put(engine, "log", BIG)
@@ -351,7 +351,7 @@ def test_one_object_is_renamed_there_and_back_for_ever(away: str) -> None:
         await put(engine, "home", BIG)
         await engine.rename_object("b", "home", "idle")
         home = await register(engine, "home")
-        for number in range(LENT_MAX + 1):
+        for number in range(FOR_RENAMES.loans + 1):
             await engine.rename_object("b", "idle", away)
             await engine.rename_object("b", away, "idle")
             if number % 100 == 97:

@@ -34,7 +34,7 @@ def test_a_canary_names_a_search_that_exists(canary: Canary) -> None:
         path, _, test = detail.partition("::")
         assert f"def {test}" in (ROOT / path).read_text()
     else:
-        assert canary.lane in ("sim", "explorer")
+        assert canary.lane in ("sim", "explorer", "interleaved")
 
 
 @pytest.mark.long
