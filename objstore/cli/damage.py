@@ -27,12 +27,13 @@ from objstore.model import limits
 from objstore.model.errors import Corrupt, NotFound, ObjstoreError, Unavailable
 from objstore.model.ids import NodeId
 from objstore.model.manifest import BlobRef, FragmentId
-from objstore.model.survey import Damage, DamagePage, decode_damage
+from objstore.model.survey import Damage, DamagePage, Survey, decode_damage
 from objstore.wire.messages import FragLocate, FragLocated, FragVerify, Ok
 
 _WIDTH = 16  # calls at a time
 _VERIFY_TIMEOUT_S = 60.0
 _WHOLE_SHOWN = 3  # segments that are whole, with their places
+_LOOKS, _LOOK_S = 25, 0.2  # for a list that is newer
 
 
 class Shard(msgspec.Struct, frozen=True):
@@ -98,11 +99,19 @@ async def _read_pages(access: Access) -> list[DamagePage]:
     return [decode_damage(entry.value) for entry in sorted(entries, key=lambda one: int(one.key.removeprefix(DAMAGE)))]
 
 
+async def _pages_beside(survey: Survey, access: Access) -> list[DamagePage]:
+    """They are published less often than it is, and must not say that all is well when `status` has said otherwise."""
+    for _ in range(_LOOKS):
+        pages = await _read_pages(access)
+        if pages and (pages[0].total or not any(survey.redundancy[:-1]) or pages[0].as_of_ms >= survey.as_of_ms):
+            return pages
+        await asyncio.sleep(_LOOK_S)
+    raise Unavailable("the list of what is hurt is not there yet; ask again in a moment")
+
+
 async def _list(arguments: argparse.Namespace, access: Access) -> int:
     survey = await need_survey(access.coordinator)
-    pages = await _read_pages(access)
-    if not pages:
-        raise Unavailable("the list of what is hurt is not there yet; ask again in a moment")
+    pages = await _pages_beside(survey, access)
     items = [one for page in pages for one in page.items if arguments.bucket in (None, one.bucket)]
     shown = items[arguments.after : arguments.after + max(0, arguments.limit)]
     total = pages[0].total
