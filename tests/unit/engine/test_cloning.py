@@ -20,7 +20,19 @@ from objstore.model.errors import InsufficientStorage, NoSuchBucket, Preconditio
 from objstore.model.manifest import BlobRef
 from objstore.model.records import RegisterKey, register_of
 from tests.s3.memory_engine import MemoryBlobs, MemoryEngine
-from tests.unit.engine.test_renaming import BIG, NEW, SMALL, get, is_gone, pieces, put, register, state, with_engine
+from tests.unit.engine.test_renaming import (
+    BIG,
+    NEW,
+    SMALL,
+    get,
+    is_gone,
+    pieces,
+    put,
+    register,
+    stand_before,
+    state,
+    with_engine,
+)
 
 MD5 = hashlib.md5(BIG).digest()
 
@@ -45,20 +57,6 @@ async def garbage(engine: MemoryEngine, home: str) -> tuple[BlobRef, ...]:
     for lent in moves_of(await state(engine, home)).lent:
         await take_back(engine.registers, await register(engine, home), lent, 1)
     return tuple(one.blob for one in (await state(engine, home)).retired)
-
-
-def stand_before(engine: MemoryEngine, target: RegisterKey) -> tuple[asyncio.Event, asyncio.Event]:
-    """The next change of it waits. (That it does; to let it go on.)"""
-    real, stands, goes_on = engine.registers.change, asyncio.Event(), asyncio.Event()
-
-    async def slow(key: RegisterKey, *rest: Any, **more: Any) -> bytes:
-        if key == target and not stands.is_set():
-            stands.set()
-            await goes_on.wait()
-        return await real(key, *rest, **more)
-
-    engine.registers.change = slow  # type: ignore[method-assign]
-    return stands, goes_on
 
 
 @pytest.mark.parametrize("order", ["abc", "bca", "cab", "acb"])

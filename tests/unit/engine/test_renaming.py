@@ -72,6 +72,20 @@ async def is_gone(engine: MemoryEngine, key: str) -> bool:
     return False
 
 
+def stand_before(engine: MemoryEngine, target: RegisterKey) -> tuple[asyncio.Event, asyncio.Event]:
+    """The next change of it waits. (That it does; to let it go on.)"""
+    real, stands, goes_on = engine.registers.change, asyncio.Event(), asyncio.Event()
+
+    async def slow(key: RegisterKey, *rest: Any, **more: Any) -> bytes:
+        if key == target and not stands.is_set():
+            stands.set()
+            await goes_on.wait()
+        return await real(key, *rest, **more)
+
+    engine.registers.change = slow  # type: ignore[method-assign]
+    return stands, goes_on
+
+
 @pytest.mark.parametrize("data", [b"", SMALL, BIG])
 def test_all_but_the_name_stays(data: bytes) -> None:
     async def work(engine: MemoryEngine) -> None:
@@ -267,16 +281,7 @@ def test_a_rename_that_was_given_up_cannot_come_late() -> None:
 
     async def work(engine: MemoryEngine) -> None:
         await put(engine, "old", BIG)
-        target, real = await register(engine, "new"), engine.registers.change
-        stands, goes_on = asyncio.Event(), asyncio.Event()
-
-        async def slow(key: RegisterKey, *rest: Any, **more: Any) -> bytes:
-            if key == target and not stands.is_set():
-                stands.set()
-                await goes_on.wait()
-            return await real(key, *rest, **more)
-
-        engine.registers.change = slow  # type: ignore[method-assign]
+        stands, goes_on = stand_before(engine, await register(engine, "new"))
         renaming = asyncio.create_task(engine.rename_object("b", "old", "new"))
         await stands.wait()
         await put(engine, "old", SMALL)
