@@ -137,11 +137,13 @@ async def _unnamed(registers: Changing, target: RegisterKey, lent: Lent) -> froz
 
 
 def _decided(id: bytes) -> Change:
-    """Made or never: one of both for ever."""
+    """Made or never: one of both for ever. It needs no room, as what was lent waits for it."""
 
     def change(body: bytes) -> Outcome:
         state = state_of(body)
-        return Outcome(_MADE) if has_arrived(state, id) else beside(state, _NEVER, ids_floor=floor_above(id))
+        if has_arrived(state, id):
+            return Outcome(_MADE)
+        return msgspec.structs.replace(beside(state, _NEVER, ids_floor=floor_above(id)), frees=True)
 
     return change
 

@@ -45,7 +45,7 @@ from objstore.engine.movestate import (
     lending,
     moves_of,
 )
-from objstore.engine.moving import ObjectKeys, abandon, finish, lend, object_key, take_back
+from objstore.engine.moving import ObjectKeys, abandon, finish, lend, note_made, object_key, take_back
 from objstore.engine.objects import Objects
 from objstore.engine.registers import Registers
 from objstore.engine.sealing import Renew
@@ -161,6 +161,8 @@ class Renames:
         for home, blobs in by_home(version, one.source).items():
             if home != one.source:
                 with contextlib.suppress(ObjstoreError):  # the rename is made
+                    if home in lent:  # else the end of that loan would leave a fence on the target
+                        await note_made(self._registers, object_key(one.bucket.id, home), id)
                     await self._give_back(one, home, blobs)
 
     async def _give_back(self, one: _Rename, home: bytes, blobs: list[BlobRef]) -> None:

@@ -10,11 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from objstore.engine import cloning
 from objstore.engine.keystate import beside, state_of
 from objstore.engine.moving import object_key
 from objstore.model import limits
 from objstore.model.cluster import ErasureCode
-from objstore.model.errors import InsufficientStorage
+from objstore.model.errors import InsufficientStorage, QuorumLost
 from objstore.model.ids import BlobId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.model.records import Lent, Moves, Space
@@ -96,6 +97,43 @@ def test_space_comes_back_where_no_room_is_left_for_metadata(monkeypatch: pytest
                 await store(sim.engines[1], "b", "k", b"newer")
             await one.delete_object("b", "backup")
             await until(sim, spaces_left=[Space.OBJECT, Space.BUCKET], fragments_left=0)
+
+    run(main, 3)
+
+
+def test_so_it_does_where_the_gateway_could_not_say_that_the_clone_was_made(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def lost(*_: object) -> None:
+        raise QuorumLost("no majority answers")
+
+    async def main() -> None:
+        async with MappedCluster(3, nodes=6) as sim:
+            one = sim.engines[0]
+            await one.create_bucket("b")
+            await store(one, "b", "copy", DATA, await store(one, "b", "k", DATA))
+            await store(one, "b", "copy", b"new")
+            monkeypatch.setattr(space.Space, "has_room_for_register", lambda self: False)
+            await Repaired(sim, IMPATIENT).start("r1")
+            await one.delete_object("b", "k")
+            await until(sim, spaces_left=[Space.OBJECT, Space.BUCKET], fragments_left=0)
+
+    monkeypatch.setattr(cloning, "note_made", lost)
+    run(main, 3)
+
+
+@pytest.mark.parametrize("is_cloned", [False, True])
+def test_no_tombstone_outlasts_others_where_what_was_borrowed_is_renamed(is_cloned: bool) -> None:
+    async def main() -> None:
+        async with MappedCluster(3, nodes=6) as sim:
+            one = sim.engines[0]
+            await Repaired(sim, IMPATIENT).start("r1")
+            await one.create_bucket("b")
+            source = await store(one, "b", "k", DATA)
+            await (store(one, "b", "x", DATA, source) if is_cloned else one.rename_object("b", "k", "x"))
+            await one.rename_object("b", "x", "y")
+            for key in ("k", "y"):
+                await one.delete_object("b", key)
+            await asyncio.sleep(1800)
+            assert sum(machine.service.stats().registers for machine in sim.machines) == 5  # those of the bucket
 
     run(main, 3)
 
