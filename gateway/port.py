@@ -211,9 +211,9 @@ class Engine(Protocol):
     ) -> dict[str, Deleted]:
         """As `delete_object` of each, by one change. To those that it leaves out nothing has happened."""
 
-    async def listed(self, bucket: str, question: Hashable, make: Callable[[], Awaitable[bytes]]) -> bytes:
-        """What `make` makes, of nothing but `question` and lists of the bucket's objects or versions; or what it made
-        for an equal question, while these are the same."""
+    async def listed(self, bucket: str, prefix: str, question: Hashable, make: Callable[[], Awaitable[bytes]]) -> bytes:
+        """What `make` makes, of nothing but `question` and lists of the bucket's objects or versions with that prefix;
+        or what it made for an equal question, while these are the same."""
 
     async def list_objects(
         self, bucket: str, *, prefix: str = "", delimiter: str = "", after: str = "", limit: int = 1000

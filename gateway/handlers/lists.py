@@ -21,7 +21,7 @@ from gateway.s3.owners import OWNER
 async def list_objects(call: Call) -> web.StreamResponse:
     params = listing.objects_params(call.target.query)
     make = partial(_objects, call.engine, call.bucket, params)
-    return await long_xml(call, await call.engine.listed(call.bucket, params, make))
+    return await long_xml(call, await call.engine.listed(call.bucket, params.prefix, params, make))
 
 
 async def _objects(engine: Engine, bucket: str, params: listing.ObjectsParams) -> bytes:
@@ -38,7 +38,7 @@ async def _objects(engine: Engine, bucket: str, params: listing.ObjectsParams) -
 async def list_versions(call: Call) -> web.StreamResponse:
     params = listing.versions_params(call.target.query)
     make = partial(_versions, call.engine, call.bucket, params)
-    return await long_xml(call, await call.engine.listed(call.bucket, params, make))
+    return await long_xml(call, await call.engine.listed(call.bucket, params.prefix, params, make))
 
 
 async def _versions(engine: Engine, bucket: str, params: listing.VersionsParams) -> bytes:

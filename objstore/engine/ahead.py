@@ -34,6 +34,6 @@ def read_ahead(peers: Peers, known: Known, what: Range, starts: Mapping[int, byt
             continue
         view = peers.topology.meta_view(partition)
         if up := [node for node in members(view.sets) if peers.is_up(node) and node not in slow]:
-            ask = PageAsk(partition, view.tag, sequel.start, True, True, sequel.limit)
+            ask = PageAsk(partition, view.tag, sequel.start, True, True, sequel.limit, sequel.since)
             request = RegPages(what.bucket, what.space, sequel.end, sequel.limit, [ask], *what.rollup)
             peers.send(up[partition % len(up)], request, b"", partial(told, sequel))

@@ -4,8 +4,8 @@ A list of five keys asks and merges as many partitions as one of a thousand. So 
 the rows that follow one of them are read flat and kept merged; a folder that lies within them is a slice. Nobody waits
 for that. Reads that lists do not repay become rare, and those that they do become longer.
 
-Rows are kept only if the bucket held still while they were read, under the digests that its partitions had then, and
-count only while it holds still with the same (INV-32).
+Rows are kept only if the bucket, or a folder that has them all, held still while they were read, under the digests that
+the partitions had then. They count only while their own folder holds still under the same (INV-32).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from objstore.engine.uses import Scanning
 from objstore.model.errors import ObjstoreError
 from objstore.model.ids import BucketId
 from objstore.model.limits import LIST_PAGE_MAX, MIB
-from objstore.model.records import Space
+from objstore.model.records import Space, after_prefix
 from objstore.register.scan import after
 from objstore.wire.messages import Page
 
@@ -66,10 +66,11 @@ class Folders:
         self._reading: asyncio.Task[None] | None = None
 
     def find(self, bucket: BucketId, start: bytes, end: bytes) -> Rows | None:
-        """All that a scan of objects from `start` below `end` would give now. None: it takes one."""
-        poll = self._poll(bucket)
-        if poll is None:
+        """All that a scan of the objects with the prefix `start`, which are below `end`, would give now. None: it takes
+        one."""
+        if self._still is None or (still := self._still.around(bucket, Space.OBJECT, start)) is None:
             return None
+        poll, folder = still
         known = self._known(bucket, poll)
         page = known.rows.find(start, end, ROWS_MAX)
         if page is not None and not page.more:
@@ -77,7 +78,7 @@ class Folders:
             return Rows(page.names, page.listings)
         _, until = known.rows.range_of(start)
         if until < end and (self._reading is None or self._reading.done()) and (count := known.rows_due()):
-            work = self._read(bucket, poll, until, known.rows.end_of_gap(until, b""), count)
+            work = self._read(bucket, poll, until, known.rows.end_of_gap(until, after_prefix(folder)), count)
             self._reading = asyncio.create_task(work, context=Context())  # of no request
         return None
 
@@ -86,11 +87,6 @@ class Folders:
         if self._reading is not None:
             self._reading.cancel()
             await asyncio.gather(self._reading, return_exceptions=True)
-
-    def _poll(self, bucket: BucketId) -> Poll | None:
-        """One that holds, of all partitions. Lists count towards the next one elsewhere."""
-        poll = self._still and self._still.of_bucket(bucket, Space.OBJECT, worth=0)
-        return poll if poll and poll.contents else None
 
     def _known(self, bucket: BucketId, poll: Poll) -> _Bucket:
         """With rows of what it holds now. A walk does not come back, so when room is short all go."""

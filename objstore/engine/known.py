@@ -1,24 +1,28 @@
 """What lists have read before, each partition by the digest of all that it held then (INV-4).
 
 While a majority of its replicas reports that digest, nothing in the partition has changed, so what is known of it need
-not be read again. A digest that nobody reports any more makes it worthless, never wrong.
+not be read again. Where replicas tell what has changed since, it follows them (INV-40). A digest that nobody knows any
+more makes it worthless, never wrong.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeAlias
 
 from objstore.model.ids import BucketId
 from objstore.model.limits import MIB, SCAN_BOUND_BYTES_MAX, SCAN_RECORDS_MAX
 from objstore.model.records import Space
 from objstore.register.scan import FLAT, Rollup, after
-from objstore.wire.messages import Page
+from objstore.register.trail import lay_over
+from objstore.wire.messages import Changes, Page
 
 BYTES_MAX = 32 * MIB  # some 150,000 keys, unless whoever makes it has more to spare
 WALK_PAGES = 2  # so much was read of a partition up to where a list begins: it walks,
 AHEAD_PAGES = 8  # ... and as much as it has behind it is read ahead, up to this
+UNTRIED = 32  # lists with a delimiter, after one that has lost a round
+_UNTRIED_KINDS_MAX = 1024
 _ROW_BYTES = 100  # of the objects that hold a name and its listing, or the two ends of a range
 _PARTITION_BYTES = 600  # ... and a partition of which nothing is known
 _LAST = b"\xff" * (SCAN_BOUND_BYTES_MAX + 1)  # above every name
@@ -33,6 +37,7 @@ class Sequel(NamedTuple):
     start: bytes
     end: bytes
     limit: int
+    since: bytes  # the digest of what is known
 
 
 class Known:
@@ -42,6 +47,7 @@ class Known:
         self._bytes_max = bytes_max
         self._partitions: dict[_Key, Stretches] = {}  # those used last come last
         self._bytes = 0
+        self._untried: dict[tuple[BucketId, Space, Rollup], int] = {}
 
     def find(
         self,
@@ -77,10 +83,41 @@ class Known:
             ends.append(held.end_of_gap(start, end))
         return end if end in ends else max(ends)
 
-    def forget(self, bucket: BucketId, space: Space, partition: int, rollup: Rollup) -> None:
-        """It has changed."""
-        held = self._partitions.pop((bucket, space, partition, rollup), None)
-        self._bytes -= held.bytes if held else 0
+    def note_outdated(self, bucket: BucketId, space: Space, rollup: Rollup) -> None:
+        """A list has lost a round by it. With a delimiter it gains little, as nodes keep such pages (INV-35); and under
+        a folder that is a queue each delete is of a witness."""
+        if rollup != FLAT:
+            if len(self._untried) >= _UNTRIED_KINDS_MAX:
+                self._untried.clear()
+            self._untried[bucket, space, rollup] = UNTRIED
+
+    def is_worth_trying(self, bucket: BucketId, space: Space, rollup: Rollup) -> bool:
+        """For a list that has to ask a majority. Counts it."""
+        left = self._untried.pop((bucket, space, rollup), 0)
+        if left > 1:
+            self._untried[bucket, space, rollup] = left - 1
+        return not left
+
+    def wholes(self, bucket: BucketId, space: Space, partitions: Iterable[int], rollup: Rollup) -> dict[int, bytes]:
+        """The digests under which something is known of these."""
+        return {p: held.whole for p in partitions if (held := self._partitions.get((bucket, space, p, rollup)))}
+
+    def follow(self, bucket: BucketId, space: Space, partition: int, changes: Changes, rollup: Rollup) -> None:
+        """As any one replica has told them. Nothing happens unless they begin where this is."""
+        key = bucket, space, partition, rollup
+        held = self._partitions.get(key)
+        if held is not None and held.whole == changes.since:
+            self._bytes -= held.bytes
+            if not held.follow(changes, rollup):
+                held = self._partitions[key] = _nothing(changes.whole, rollup)
+            self._bytes += held.bytes
+            self._make_room()
+
+    def forget(self, bucket: BucketId, space: Space, partition: int, whole: bytes, rollup: Rollup) -> None:
+        """Some replica does not know that digest."""
+        key = bucket, space, partition, rollup
+        if key in self._partitions and self._partitions[key].whole == whole:
+            self._bytes -= self._partitions.pop(key).bytes
 
     def add(
         self,
@@ -89,22 +126,23 @@ class Known:
         end: bytes,
         starts: Mapping[int, bytes],
         pages: Mapping[int, Page],
+        since: Mapping[int, bytes],
         rollup: Rollup = FLAT,
     ) -> None:
-        """Pages just read. Of a partition that changes from one list to the next nothing is kept. With a delimiter
-        nothing of the others either: nodes keep such pages (INV-35), and one that is outdated here costs a round."""
-        is_busy = rollup != FLAT and any([self._differs((bucket, space, p, rollup), one) for p, one in pages.items()])
+        """Pages just read; `since`: the `wholes` as they were asked for. Of a partition that cannot be followed from
+        one list to the next nothing is kept: a page that is outdated here costs a round."""
         for partition, page in pages.items():
+            if page.changes is not None:
+                self.follow(bucket, space, partition, page.changes, rollup)
             if not page.whole:
                 continue
             key = bucket, space, partition, rollup
             held = self._partitions.pop(key, None)
             self._bytes -= held.bytes if held else 0
-            if held is None or held.whole != page.whole:
-                held = Stretches(page.whole)
-                held.bytes += len(rollup.delimiter)
-            elif not is_busy:
+            if held is not None and held.whole == page.whole:
                 held.add(starts[partition], after(page) or end, page)
+            elif held is None or held.whole == since.get(partition, held.whole):  # else another list has followed it
+                held = _nothing(page.whole, rollup)
             self._bytes += held.bytes
             self._partitions[key] = held
         self._make_room()
@@ -134,13 +172,18 @@ class Known:
         wanted = min(behind, AHEAD_PAGES * limit, SCAN_RECORDS_MAX)
         if behind < WALK_PAGES * limit or ahead >= wanted + limit:
             return None
-        held.awaits = Sequel(key, until, held.end_of_gap(until, end), wanted)
+        held.awaits = Sequel(key, until, held.end_of_gap(until, end), wanted, held.whole)
         return held.awaits
 
     def add_sequel(self, sequel: Sequel, page: Page) -> None:
         """As one replica told it."""
         held = self._partitions.get(sequel.key)
-        if held is not None and held.awaits is sequel and page.whole == held.whole:
+        if held is None or held.awaits is not sequel:
+            return
+        if page.changes is not None:
+            bucket, space, partition, rollup = sequel.key
+            self.follow(bucket, space, partition, page.changes, rollup)
+        if held is self._partitions.get(sequel.key) and page.whole == held.whole:
             self._bytes -= held.bytes
             held.add(sequel.start, after(page) or sequel.end, page)
             self._bytes += held.bytes
@@ -151,8 +194,11 @@ class Known:
         while self._bytes > self._bytes_max:
             self._bytes -= self._partitions.pop(next(iter(self._partitions))).bytes
 
-    def _differs(self, key: _Key, page: Page) -> bool:
-        return key not in self._partitions or self._partitions[key].whole != page.whole
+
+def _nothing(whole: bytes, rollup: Rollup) -> Stretches:
+    held = Stretches(whole)
+    held.bytes += len(rollup.delimiter)
+    return held
 
 
 class Stretches:
@@ -205,6 +251,24 @@ class Stretches:
         joined = [min([start, *starts])], [max([until, *untils])]
         self.bytes += _size(*joined) - _size(starts, untils)
         self._starts[ranges], self._untils[ranges] = joined
+
+    def follow(self, changes: Changes, rollup: Rollup) -> bool:
+        """False: as of `lay_over`. Who is deleted goes, as a queue would leave no end of tombstones."""
+        for row in changes.rows:
+            name = row[0]
+            if self.range_of(name)[1] > name:
+                at = bisect_left(self._names, name)
+                rows = slice(max(0, at - 1), at + 1)  # with the one before, which may be its witness
+                names, listings = self._names[rows], self._listings[rows]
+                self.bytes -= _size(names, listings)
+                if not lay_over(names, listings, [row], rollup):
+                    return False
+                if not row[2] and name in names:
+                    del listings[names.index(name)], names[names.index(name)]
+                self.bytes += _size(names, listings)
+                self._names[rows], self._listings[rows] = names, listings
+        self.whole, self.awaits = changes.whole, None
+        return True
 
 
 def _size(names: list[bytes], listings: list[bytes]) -> int:

@@ -1,6 +1,6 @@
 """What was made of lists that come again, for as long as their bucket holds the same (INV-32).
 
-It is kept only if the bucket held still from before it was made until afterwards, under the digests that its partitions
+It is kept only if its folder held still from before it was made until afterwards, under the digests that the partitions
 had then. Other digests make it worthless, never wrong.
 """
 
@@ -17,7 +17,7 @@ from objstore.engine.still import Still
 from objstore.model.bucketconfig import migration_of
 from objstore.model.ids import BucketId
 from objstore.model.limits import MIB
-from objstore.model.records import Space
+from objstore.model.records import Space, after_prefix
 from objstore.model.turnover import Comers, Turnover
 
 BYTES_MAX: Final = 64 * MIB  # some 200 full pages
@@ -39,12 +39,15 @@ class Listed:
         self._comers = Comers()
         self._turnover = Turnover()
 
-    async def get(self, bucket_name: str, question: Hashable, make: Callable[[], Awaitable[bytes]]) -> bytes:
+    async def get(
+        self, bucket_name: str, prefix: str, question: Hashable, make: Callable[[], Awaitable[bytes]]
+    ) -> bytes:
         """See `gateway.port.Engine.listed`."""
         bucket = self._buckets.peek(bucket_name)
         if self._still is None or bucket is None or migration_of(bucket.config):
             return await make()
-        poll = self._still.of_bucket(bucket.id, Space.OBJECT)
+        lead = prefix.encode()
+        poll = self._still.of_range(bucket.id, Space.OBJECT, lead, after_prefix(lead))
         if poll is None or not poll.contents:
             return await make()
         name = bucket.id, question

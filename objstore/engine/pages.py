@@ -3,7 +3,8 @@
 First by that of the whole partition, which acceptors know without reading a row. Where these differ, because something
 is being written there or was missed, by that of the page; where these differ too, the caller compares whole pages.
 Partitions share nodes, so each node is asked once for all of them. What is known from lists before needs no replica
-that tells it, only the majority that vouches. Where the bucket holds still, that has vouched already (INV-32).
+that tells it, only the majority that vouches, or tells the same changes of it (INV-40). Where the bucket holds still,
+that has vouched already (INV-32).
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ from objstore.model.records import Space
 from objstore.placement.topology import MetaView
 from objstore.register.quorum import is_quorum, majority_of, members, moving
 from objstore.register.scan import FLAT, Rollup, after, agreed, vouches
+from objstore.register.trail import brought_up
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, Reply
 
 HEDGE_S = 0.1
-_MEMORY = NodeId("")  # tells what is known; as it is no acceptor, it counts towards no majority
 
 Starts: TypeAlias = Mapping[int, bytes]  # partition -> first name
 
@@ -66,12 +67,12 @@ async def agreed_pages(
     if len(pages) == len(starts):
         return pages
     left = {partition: start for partition, start in starts.items() if partition not in pages}
-    known = {partition: page for partition, page in known.items() if partition in left}
-    pages |= await _asked(_Asking(peers, what, left, known), memory, deadline)
+    is_tried = memory.is_worth_trying(what.bucket, what.space, what.rollup)
+    known = {partition: page for partition, page in known.items() if partition in left and is_tried}
+    pages |= await _asked(peers, what, left, known, memory, deadline)
     if changed := {partition: starts[partition] for partition in known if partition not in pages}:
-        for partition in changed:
-            memory.forget(what.bucket, what.space, partition, what.rollup)
-        pages |= await _asked(_Asking(peers, what, changed, {}), memory, deadline)
+        memory.note_outdated(what.bucket, what.space, what.rollup)
+        pages |= await _asked(peers, what, changed, {}, memory, deadline)
     return pages
 
 
@@ -86,31 +87,37 @@ def _recalled(memory: Known, what: Range, starts: Starts) -> dict[int, Page]:
 async def _by_poll(
     peers: Peers, what: Range, starts: Starts, known: Mapping[int, Page], memory: Known, still: Still
 ) -> dict[int, Page]:
-    """Pages that have the digest which a majority has now: those that are known, and those that one tells in time."""
-    poll = still.of_bucket(what.bucket, what.space)
+    """Pages of a majority that holds still: those that are known under its digest, and those that one of it tells in
+    time. None is told if all are known under some digest: their changes cost less than their rows."""
+    poll = still.of_range(what.bucket, what.space, min(starts.values(), default=b""), what.end)
     if poll is None:
         return {}
     wholes = {partition: alike.whole for partition, alike in poll.alike.items()}
     pages = {partition: page for partition, page in known.items() if page.whole == wholes.get(partition)}
     begun = {partition: pages.pop(partition) for partition in _short(what, pages)}
     unread = {p: after(begun[p]) if p in begun else at for p, at in starts.items() if p in wholes and p not in pages}
-    if not unread:
+    if unread.keys() <= known.keys() - begun.keys():
         return pages
     end = memory.end_of_gaps(what.bucket, what.space, what.end, unread, wholes) if what.rollup == FLAT else what.end
-    told, late = await _told(peers, what._replace(end=end), unread, poll)
+    since = memory.wholes(what.bucket, what.space, unread, what.rollup)
+    told, late = await _told(peers, what._replace(end=end), unread, since, poll)
     still.note_slow(late)
-    read = {p: page for p, page in told.items() if page.whole == wholes[p]}
-    memory.add(what.bucket, what.space, end, unread, read, what.rollup)
+    has_held = still.holds(poll)
+    read = {p: page for p, page in told.items() if page.whole == wholes[p] or (has_held and page.digest)}
+    memory.add(what.bucket, what.space, end, unread, read, since, what.rollup)
     closed = {p: starts[p] for p, page in read.items() if end != what.end and not page.more}  # a gap, not the range
     pages |= {p: page for p, page in _recalled(memory, what, closed).items() if page.whole == wholes[p]}
     return pages | {p: _joined(begun[p], page) if p in begun else page for p, page in read.items() if p not in closed}
 
 
-async def _told(peers: Peers, what: Range, starts: Starts, poll: Poll) -> tuple[dict[int, Page], list[NodeId]]:
+async def _told(
+    peers: Peers, what: Range, starts: Starts, since: Mapping[int, bytes], poll: Poll
+) -> tuple[dict[int, Page], list[NodeId]]:
     """By their tellers; and who of these is late, when none has answered for HEDGE_S."""
     asks: dict[NodeId, list[PageAsk]] = {}
     for partition, start in starts.items():
-        ask = PageAsk(partition, poll.topology.meta_view(partition).tag, start, True, True, what.limit_of(partition))
+        tag = poll.topology.meta_view(partition).tag
+        ask = PageAsk(partition, tag, start, True, True, what.limit_of(partition), since.get(partition, b""))
         asks.setdefault(poll.alike[partition].teller, []).append(ask)
     pages: dict[int, Page] = {}
     answered = Bell()
@@ -135,26 +142,42 @@ def _short(what: Range, known: Mapping[int, Page]) -> set[int]:
     return {p for p, page in known.items() if page.more and len(page.names) < what.limit_of(p)}
 
 
-async def _asked(asking: _Asking, memory: Known, deadline: float) -> dict[int, Page]:
+async def _asked(
+    peers: Peers, what: Range, starts: Starts, known: Mapping[int, Page], memory: Known, deadline: float
+) -> dict[int, Page]:
+    since = memory.wholes(what.bucket, what.space, starts, what.rollup) | {p: page.whole for p, page in known.items()}
+    asking = _Asking(peers, what, starts, known, since)
     await asking.run(deadline)
-    what = asking.what
-    memory.add(what.bucket, what.space, what.end, asking.starts, asking.read, what.rollup)
+    memory.add(what.bucket, what.space, what.end, asking.starts, asking.read, since, what.rollup)
+    for partition, whole in since.items():
+        said = asking.pages[partition].values()
+        has_failed = partition in known and partition not in asking.agreed
+        if has_failed and any([page.whole != whole and page.changes is None for page in said]):
+            memory.forget(what.bucket, what.space, partition, whole, what.rollup)
+        elif changes := next((page.changes for page in said if page.changes), None):
+            memory.follow(what.bucket, what.space, partition, changes, what.rollup)
     return asking.agreed
 
 
 class _Asking:
-    """Each partition under one layout view (INV-1). What is `known` and too short is read on where it ends."""
+    """Each partition under one layout view (INV-1). What is `known` and too short is read on where it ends.
+    `since`: the digests from which changes are wanted: of all for what is known, else of who tells the page."""
 
-    def __init__(self, peers: Peers, what: Range, starts: Starts, known: Mapping[int, Page]) -> None:
+    def __init__(
+        self, peers: Peers, what: Range, starts: Starts, known: Mapping[int, Page], since: Mapping[int, bytes]
+    ) -> None:
         self._peers = peers
-        self.what = what
+        self._what = what
+        self._since = since
+        self._firsts = starts
         self._salt = xxhash.xxh3_64_intdigest(what.bucket + min(starts.values(), default=b""))
         self._short = _short(what, known)
         self.starts = {p: after(known[p]) if p in self._short else start for p, start in starts.items()}
         self._views = {partition: peers.topology.meta_view(partition) for partition in starts}
         self._known = known
-        self._pages = {p: {_MEMORY: known[p]} if p in known else {} for p in starts}
-        self._told = {p: [_MEMORY] if p in known and p not in self._short else [] for p in starts}
+        self._unread = known.keys() - self._short
+        self.pages: dict[int, dict[NodeId, Page]] = {partition: {} for partition in starts}
+        self._told: dict[int, list[NodeId]] = {partition: [] for partition in starts}
         self._asked: dict[int, dict[NodeId, Want]] = {partition: {} for partition in starts}
         self._open = set(starts)  # not settled
         self._patient = True
@@ -165,7 +188,7 @@ class _Asking:
         loop = asyncio.get_running_loop()
         tasks: set[asyncio.Task[None]] = set()
         began, probes = loop.time(), self._peers.probes
-        asks = first_asks(self._views, self._peers.is_up, self._salt, self._known.keys() - self._short, probes.behind())
+        asks = first_asks(self._views, self._peers.is_up, self._salt, self._unread, probes.behind())
         try:
             while asks:
                 tasks |= self._ask(asks)
@@ -186,8 +209,8 @@ class _Asking:
     def _those_that_differ(self) -> Asks:
         """Who does not vouch for what was told, and was not asked of the page itself yet."""
         asks: Asks = {}
-        for partition in sorted(self._open - self._known.keys()):
-            pages = self._pages[partition]
+        for partition in sorted(self._open - self._unread):
+            pages = self.pages[partition]
             for teller in self._told[partition]:
                 for node, page in pages.items():
                     if self._asked[partition][node] is Want.WHOLE and not vouches(page, pages[teller]):
@@ -202,9 +225,10 @@ class _Asking:
         for partition in sorted(self._open):
             self._look(partition)
             if partition in self._open:
+                want = Want.WHOLE if partition in self._unread else Want.DIGEST if self._told[partition] else Want.PAGE
                 for node in members(self._views[partition].sets):
                     if node not in self._asked[partition]:
-                        asks.setdefault(node, {})[partition] = Want.DIGEST if self._told[partition] else Want.PAGE
+                        asks.setdefault(node, {})[partition] = want
         return asks
 
     def _ask(self, asks: Asks) -> set[asyncio.Task[None]]:
@@ -214,11 +238,11 @@ class _Asking:
         return {asyncio.create_task(self._one(node, partitions)) for node, partitions in asks.items()}
 
     async def _one(self, node: NodeId, partitions: Mapping[int, Want]) -> None:
-        what = self.what
-        asks = [
-            PageAsk(p, self._views[p].tag, self.starts[p], want is Want.PAGE, want is not Want.WHOLE, what.limit_of(p))
-            for p, want in partitions.items()
-        ]
+        what, asks = self._what, []
+        for p, want in partitions.items():
+            since = self._since.get(p, b"") if want is Want.PAGE or p in self._known else b""
+            how = want is Want.PAGE, want is not Want.WHOLE, what.limit_of(p), since
+            asks.append(PageAsk(p, self._views[p].tag, self.starts[p], *how))
         request = RegPages(what.bucket, what.space, what.end, what.limit, asks, *what.rollup)
         try:
             reply, _ = await self._peers.call(node, request)
@@ -226,7 +250,7 @@ class _Asking:
             return
         assert isinstance(reply, RegPaged) and len(reply.pages) == len(asks), reply
         for ask, page in zip(asks, reply.pages, strict=True):
-            self._pages[ask.partition][node] = page
+            self.pages[ask.partition][node] = page
             if ask.tell:
                 self._told[ask.partition].append(node)
             self._look(ask.partition)
@@ -236,15 +260,24 @@ class _Asking:
         for those that are late."""
         if partition not in self._open:
             return
-        sets, pages = self._views[partition].sets, self._pages[partition]
-        page, known = agreed(sets, pages, self._told[partition]), self._known.get(partition)
-        if page is not None and (partition not in self._short or agreed(sets, pages, [_MEMORY])):
-            if page is not known:
-                self.read[partition] = page
-            self.agreed[partition] = _joined(known, page) if known and partition in self._short else page
-        elif self._patient or not is_quorum(sets, pages):
-            return
-        self._open.discard(partition)
+        if is_quorum(self._views[partition].sets, self.pages[partition]):
+            if (page := self._settled(partition)) is not None:
+                self.agreed[partition] = page
+            elif self._patient:
+                return
+            self._open.discard(partition)
+
+    def _settled(self, partition: int) -> Page | None:
+        """What is known of it and what was read, each by a majority."""
+        sets, pages, known = self._views[partition].sets, self.pages[partition], self._known.get(partition)
+        if known is not None:
+            known = brought_up(sets, pages, known, self._firsts[partition], self._what.end, self._what.rollup)
+            if known is None or partition in self._unread:
+                return known
+        if (page := agreed(sets, pages, self._told[partition])) is None:
+            return None
+        self.read[partition] = page
+        return _joined(known, page) if known else page
 
 
 def _joined(page: Page, rest: Page) -> Page:

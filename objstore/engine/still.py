@@ -2,7 +2,8 @@
 
 A *poll* asks a majority of each partition of a bucket for its digest; each acceptor answers at a mark. Where they agree
 they hold the same, and go on doing so wherever their boards show no change after these marks. Buckets are polled
-while they are read often enough to pay for it. Nobody waits for a poll.
+while they are read often enough to pay for it. Nobody waits for a poll. A folder may hold still while others are
+written.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from objstore.model.ids import BucketId, NodeId
 from objstore.model.records import RegisterKey, Space
 from objstore.placement.topology import Topology
 from objstore.ports import Boards
-from objstore.register.board import is_unchanged, slot_of, slot_of_space
+from objstore.register.board import folder_around, folders_of, is_unchanged, slot_of, slot_of_folder, slot_of_space
 from objstore.register.quorum import Sets
 from objstore.wire.messages import PageAsk, RegPaged, RegPages, Reply
 
@@ -48,7 +49,7 @@ class Alike(NamedTuple):
 class Poll(NamedTuple):
     topology: Topology
     until: float  # by the clock of the loop
-    slot: int  # of its bucket and space
+    slot: int  # of its bucket and space, or of the folder for which it is used
     marks: Mapping[NodeId, int]
     alike: Mapping[int, Alike]  # by partition; not those that differ, or were being written
     contents: bytes  # a name of all that the bucket holds; b"": not all partitions are alike
@@ -57,6 +58,7 @@ class Poll(NamedTuple):
 @dataclass(slots=True)
 class _Bucket:
     poll: Poll | None = None
+    complete: Poll | None = None  # the last in which all partitions were alike
     asked_at: float = -inf
     is_asking: bool = False
     lacks_boards: bool = False  # at the last try
@@ -79,12 +81,36 @@ class Still:
         poll = self._last(bucket, space, worth)
         return poll if poll is not None and self.holds(poll) else None
 
+    def of_range(self, bucket: BucketId, space: Space, start: bytes, end: bytes) -> Poll | None:
+        """One that `holds` now for the names from `start` below `end`, and maybe for no others. Of a bucket that is
+        being written only a complete one: to ask of some partitions first, and then of others, would take longer."""
+        if poll := self.of_bucket(bucket, space):
+            return poll
+        kind = RegisterKey(bucket, space, b"").pack()
+        folder = folder_around(kind + start, kind + end)
+        return self._of_folder(bucket, space, folder) if folder else None
+
+    def around(self, bucket: BucketId, space: Space, prefix: bytes) -> tuple[Poll, bytes] | None:
+        """A complete one that `holds` now for the widest folder that has all names with this prefix, and that folder;
+        b"": the bucket. It does not count towards the next."""
+        if (poll := self.of_bucket(bucket, space, worth=0)) and poll.contents:
+            return poll, b""
+        for folder in folders_of(RegisterKey(bucket, space, prefix).pack()):
+            if poll := self._of_folder(bucket, space, folder):
+                return poll, RegisterKey.unpack(folder).name
+        return None
+
+    def _of_folder(self, bucket: BucketId, space: Space, folder: bytes) -> Poll | None:
+        poll = self._trusted(self._buckets[bucket, space].complete, asyncio.get_running_loop().time())
+        slot = slot_of_folder(folder)
+        return poll._replace(slot=slot) if poll is not None and self._are_unchanged(poll.marks, slot) else None
+
     def is_polled(self, bucket: BucketId, space: Space) -> bool:
         """So it is read a lot, and its majorities have boards. It need not hold still."""
         return self._last(bucket, space, 0) is not None
 
     def holds(self, poll: Poll) -> bool:
-        """Its majorities have changed nothing in the bucket since."""
+        """Its majorities have changed nothing there since."""
         return self._are_unchanged(poll.marks, poll.slot)
 
     def of_register(self, key: RegisterKey, partition: int) -> Alike | None:
@@ -120,7 +146,9 @@ class Still:
         if now >= known.asked_at + PAUSE_S and known.wanted > WORTH and not known.is_asking:
             known.wanted, known.wanted_since, known.asked_at = 0, now, now
             self._ask(bucket, space, known)
-        poll = known.poll
+        return self._trusted(known.poll, now)
+
+    def _trusted(self, poll: Poll | None, now: float) -> Poll | None:
         return poll if poll is not None and now < poll.until and poll.topology is self._peers.topology else None
 
     def _ask(self, bucket: BucketId, space: Space, known: _Bucket) -> None:
@@ -153,7 +181,8 @@ class Still:
                 marks[node] = reply.mark
                 wholes.update({(node, ask.partition): page.whole for ask, page in zip(asked, reply.pages, strict=True)})
             if not asks:
-                known.poll, known.is_asking = conclude(marks, wholes), False
+                poll = known.poll = conclude(marks, wholes)
+                known.complete, known.is_asking = poll if poll.contents else known.complete, False
 
         known.is_asking = True
         for node, its in tuple(asks.items()):

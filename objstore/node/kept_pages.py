@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 
 from objstore.model.limits import MIB
 from objstore.node.index import successor
-from objstore.node.register_pages import Question, is_witness
+from objstore.node.register_pages import Question
 from objstore.node.register_rows import CUT
-from objstore.register.scan import after
+from objstore.register.scan import after, is_witness
 from objstore.wire.messages import Page
 
 BYTES_MAX: Final = 4 * MIB

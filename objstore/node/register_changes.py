@@ -20,6 +20,8 @@ from objstore.ports import Write
 from objstore.register.acceptor import EMPTY, NONE
 from objstore.register.forgetting import tombstone
 from objstore.register.scan import hash_of
+from objstore.register.trail import Trail
+from objstore.wire.messages import Accepted
 
 _WHOLE: Final = struct.Struct(">QQ")  # count, digest
 
@@ -49,6 +51,7 @@ class Totals:
         self.digests = array("Q", bytes(8 * partitions))  # xor of their hashes
         self.live = array("Q", bytes(8 * partitions))  # their bytes in the record journal
         self.changes = array("Q", bytes(8 * partitions))
+        self._trail = Trail()
 
     def find(self, found: rows.Briefs) -> None:
         """These were there at the start."""
@@ -65,6 +68,7 @@ class Totals:
         if old == new:
             return
         self.changes[partition] += 1
+        before = self.digests[partition]
         if old != NONE:
             self.counts[partition] -= 1
             self.digests[partition] ^= hash_of(key, old)
@@ -73,6 +77,7 @@ class Totals:
             self.counts[partition] += 1
             self.digests[partition] ^= hash_of(key, new)
             self.live[partition] += _length(key, step.after)
+        self._trail.add(partition, before, (self.digests[partition], key, new, step.after.listing))
 
     def shed(self, partition: int, gone: Sequence[rows.Row]) -> None:
         self.changes[partition] += 1
@@ -88,6 +93,12 @@ class Totals:
 
     def whole(self, partition: int) -> Whole:
         return Whole(_WHOLE.pack(self.counts[partition], self.digests[partition]), self.changes[partition])
+
+    def since(self, partition: int, whole: bytes, kind: bytes) -> list[Accepted] | None:
+        """As `Trail.between`, from when it had that `Whole.digest`."""
+        if len(whole) != _WHOLE.size:
+            return None
+        return self._trail.between(partition, _WHOLE.unpack(whole)[1], self.digests[partition], kind)
 
 
 def stored(steps: Sequence[Step], told: Sequence[bytes]) -> tuple[list[Write], list[Pointing], list[bytes], bool]:

@@ -24,7 +24,7 @@ from objstore.node.register_changes import Whole
 from objstore.node.register_pages import NO_PAGE, UNREAD, Question, Read, list_pages, scan_page, size_of
 from objstore.node.registers import RegisterStore
 from objstore.ports import KV, Buffer, Scans
-from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, RegScan, RegStale, Reply
+from objstore.wire.messages import Changes, Page, PageAsk, RegPaged, RegPages, RegScan, RegStale, Reply
 
 _KEPT: Final = slice(2, rows.CUT)  # of a place: its key, as far as the store keeps that
 
@@ -113,8 +113,9 @@ class RegisterLists:
     def _begin(self, request: RegPages) -> _Begun:
         asks, mark = [ask if self._admits(ask) else None for ask in request.asks], self._store.changed.mark
         kept: Sequence[Page | None] = [None] * len(asks)
-        if self._kept:
-            kept = self._kept.find([Question.of(request, ask) if ask else None for ask in asks], mark)
+        wanted = [ask if ask and (ask.read or not ask.since) else None for ask in asks]  # else its asker has the page
+        if self._kept and any(wanted):
+            kept = self._kept.find([Question.of(request, ask) if ask else None for ask in wanted], mark)
         unread = [ask if ask and ask.read and page is None else None for ask, page in zip(asks, kept, strict=True)]
         queued = sorted(self._store.queued) if any(unread) else ()
         return _Begun(request, kept, unread, self._wholes(request), mark, queued)
@@ -137,7 +138,25 @@ class RegisterLists:
                 size += size_of(page) if has_kept else 0  # else `list_pages` has seen all
             else:
                 pages.append(Page(page.digest, whole=whole))
+        self._add_changes(request, pages)
         return RegPaged(pages, 0 if any([ask.read for ask in request.asks]) else self._store.changed.mark), b""
+
+    def _add_changes(self, request: RegPages, pages: list[Page]) -> None:
+        """To each page that needs them, as of now (INV-40); as long as they are not much."""
+        store, kind, size = self._store, request.bucket + bytes((request.space,)), 0
+        for at, ask in enumerate(request.asks):
+            if ask.since in (b"", pages[at].whole) or ask.partition in store.dropping or not self._admits(ask):
+                continue
+            changed = store.totals.since(ask.partition, ask.since, kind)
+            if changed is None:
+                continue
+            lead = rows.place_of(ask.partition, kind)
+            queued = [place[len(lead) :] for place in store.queued if place.startswith(lead)]
+            size += sum([len(name) + len(listing) for name, _, listing in changed]) + sum(map(len, queued))
+            if size > SCAN_BYTES_MAX // 4:
+                return
+            changes = Changes(ask.since, store.totals.whole(ask.partition).digest, changed, queued)
+            pages[at] = replace(pages[at], changes=changes)
 
     def _wholes(self, request: RegPages) -> _Wholes:
         """Of each ask all that is accepted in its partition; None where rows are on their way to the disk: a read may

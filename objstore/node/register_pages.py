@@ -17,14 +17,13 @@ from xxhash import xxh3_64_intdigest
 
 from objstore.model import limits
 from objstore.model.errors import InvalidRequest
-from objstore.model.records import is_hidden
 from objstore.node import register_rows as rows
 from objstore.node.index import successor
 from objstore.node.register_changes import Totals
 from objstore.node.register_rows import Held
 from objstore.ports import KV, Buffer, Scans
 from objstore.register.acceptor import NONE
-from objstore.register.scan import FLAT, Rollup, digest_of
+from objstore.register.scan import FLAT, Rollup, digest_of, is_witness
 from objstore.wire.messages import (
     Page,
     PageAsk,
@@ -224,10 +223,6 @@ def _length(page: rows.Written, limit: int, known: int) -> int:
 
 def size_of(page: Page) -> int:
     return sum(map(len, page.names)) + sum(map(len, page.listings))
-
-
-def is_witness(listing: bytes) -> bool:
-    return bool(listing) and not is_hidden(listing)
 
 
 def _rolled_up(kv: Scans, start: bytes, end: bytes | None, *, limit: int, rollup: Rollup) -> rows.Written:

@@ -2,8 +2,8 @@
 
 It answers two questions without a message, each with "no" or "ask him":
 
-    has this register changed since mark n, or any of its bucket and space?   by slots, which keys share (INV-29)
-    has anything been accepted for this key, or in this folder?               by a Bloom filter of names (INV-34)
+    has this register changed since mark n, or any of this folder or bucket?   by slots, which they share (INV-29)
+    has anything been accepted for this key, or in this folder?                by a Bloom filter of names (INV-34)
 
 Pure: a board is a view of 64-bit words; who shares it, and knows that its acceptor lives, is
 `objstore.adapters.boards`.
@@ -15,17 +15,19 @@ before anybody can learn of it otherwise: who sees a part of it is concurrent wi
 from __future__ import annotations
 
 import zlib
+from functools import lru_cache
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-FORMAT: Final = 3  # of all below; processes that differ in it do not find each other's boards
+FORMAT: Final = 4  # of all below; processes that differ in it do not find each other's boards
 _NOW: Final = 0  # the word with the newest mark,
 _ALL: Final = 1  # that with the one at which all registers may have changed,
 _FENCE: Final = 2  # and that with one more than the highest fence of any partition; 0: the names are not there yet
 _FIRST: Final = 3  # slots follow
 SLOTS: Final = 8189  # several for each change that a gateway may not have heard of
-NAMES_AT: Final = _FIRST + SLOTS  # and then the filter, to the end: two bits of one word for each name
+_FOLDERS_AT: Final = _FIRST + SLOTS  # as many for folders: a key may have several to itself
+NAMES_AT: Final = _FOLDERS_AT + SLOTS  # and then the filter, to the end: two bits of one word for each name
 DEPTH_MAX: Final = 8  # of the folders that have a name: a key may lie in a thousand
 _SPACE_BYTES: Final = 17  # of a key: its bucket and space
 _FOLDER: Final = 1 << 32  # above all partitions
@@ -40,12 +42,24 @@ def slot_of_space(key: bytes) -> int:
     return _FIRST + zlib.crc32(key[:_SPACE_BYTES]) % SLOTS
 
 
+def slot_of_folder(folder: bytes) -> int:
+    """Of all keys in one of `folders_of`."""
+    return _FOLDERS_AT + zlib.crc32(folder) % SLOTS
+
+
+@lru_cache(256)  # most writes go where others went
+def _slots_around(folder: bytes) -> list[int]:
+    return [slot_of_folder(one) for one in folders_of(folder)]
+
+
 def post(board: memoryview, mark: int, key: bytes | None) -> None:
     """The change with this mark is of `key`; None: of all."""
     if key is None:
         board[_ALL] = mark
     else:
         board[slot_of(key)] = board[slot_of_space(key)] = mark
+        for slot in _slots_around(key[: key.rfind(b"/") + 1]):
+            board[slot] = mark
     board[_NOW] = mark
 
 

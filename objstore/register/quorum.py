@@ -28,7 +28,7 @@ def moving(sets: Sets) -> frozenset[NodeId]:
 
 def has_majority(acceptors: Collection[NodeId], nodes: Collection[NodeId]) -> bool:
     """Of one set of acceptors."""
-    return sum(node in nodes for node in acceptors) > len(acceptors) // 2
+    return sum(map(nodes.__contains__, acceptors)) > len(acceptors) // 2
 
 
 def is_quorum(sets: Sets, nodes: Collection[NodeId]) -> bool:

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from xxhash import xxh3_64_intdigest
 
 from objstore.model.ids import NodeId
+from objstore.model.records import is_hidden
 from objstore.register.quorum import Sets, is_quorum
 from objstore.wire.messages import Page, RegScanned
 
@@ -47,6 +48,10 @@ class Rollup(NamedTuple):
 
 
 FLAT = Rollup()
+
+
+def is_witness(listing: bytes) -> bool:
+    return bool(listing) and not is_hidden(listing)
 
 
 def digest_of(places: Sequence[bytes], ballots: Sequence[bytes], more: bool) -> bytes:

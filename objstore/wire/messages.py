@@ -45,6 +45,8 @@ from objstore.wire.fragments import (
     FragWrite,
 )
 from objstore.wire.registers import (
+    Accepted,
+    Changes,
     Page,
     PageAsk,
     RecDone,
@@ -88,6 +90,8 @@ from objstore.wire.registers import (
 )
 
 __all__ = [
+    "Accepted",
+    "Changes",
     "CoDelete",
     "CoEntries",
     "CoGet",

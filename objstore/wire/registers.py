@@ -164,7 +164,8 @@ class RegScanned(Message, frozen=True):
 
 class PageAsk(msgspec.Struct, frozen=True, array_like=True):
     """One partition of a RegPages. `tell`: with the names and listings; else the digests alone are wanted. Without
-    `read` that of the whole partition will do, for which no row is read. `limit`: in place of that of the request."""
+    `read` that of the whole partition will do, for which no row is read. `limit`: in place of that of the request.
+    `since`: a digest of the whole partition; what has changed since it had that is wanted too."""
 
     partition: Partition
     tag: Count
@@ -172,6 +173,7 @@ class PageAsk(msgspec.Struct, frozen=True, array_like=True):
     tell: bool
     read: bool = True
     limit: Annotated[int, Meta(ge=0, le=limits.SCAN_RECORDS_MAX)] = 0
+    since: Annotated[bytes, Meta(max_length=16)] = b""
 
 
 class RegPages(Message, frozen=True):
@@ -192,18 +194,32 @@ class RegPages(Message, frozen=True):
     depth: Count = 0
 
 
+Accepted: TypeAlias = tuple[bytes, bytes, bytes]  # name, ballot, listing; of one that is forgotten no ballot
+
+
+class Changes(msgspec.Struct, frozen=True, array_like=True):
+    """Of one bucket and space, what leads from the digest `since` of a partition to that of all that is durable there
+    now, in the order of the names (register/trail.py). `queued`: names of which more is on its way to the disk."""
+
+    since: Annotated[bytes, Meta(max_length=16)]
+    whole: Annotated[bytes, Meta(max_length=16)]
+    rows: list[Accepted]
+    queued: list[bytes]
+
+
 class Page(msgspec.Struct, frozen=True, array_like=True):
     """`digest`: of the names and ballots of the page, and of `more` (register/scan.py); b"": there is no page, as the
     tag is stale, the reply would become too long, or it was not to be read and is not at hand. Names and listings only
     if they were asked for; tombstones may be left out, but with `more` the last name is that of its last register.
     `whole`: of all registers of the partition; b"": unknown, as the tag is stale or something there is being
-    written."""
+    written. `changes`: if they were asked for, are known, and `whole` does not say that there are none."""
 
     digest: Annotated[bytes, Meta(max_length=16)]
     names: list[bytes] = field(default_factory=list)
     listings: list[bytes] = field(default_factory=list)
     more: bool = False
     whole: Annotated[bytes, Meta(max_length=16)] = b""
+    changes: Changes | None = None
 
 
 class RegPaged(Message, frozen=True):

@@ -16,6 +16,7 @@ from objstore.wire.connection import Connection, Kind, Side
 from objstore.wire.fragments import FRAGMENT_CHANGE
 from objstore.wire.frames import encode_frame
 from objstore.wire.messages import (
+    Changes,
     CoDelete,
     CoEntries,
     CoGet,
@@ -120,7 +121,7 @@ REQUESTS: list[Request] = [
     RegAccepts([RegAccept(3, 8, KEY, BALLOT, b"listing", b"state", marked=True)], [4]),
     RegChanges(70000, backfill=True, hints=True),
     RegScan(3, 8, BLOB, 1, b"a", b"z", 1000, with_state=True),
-    RegPages(BLOB, 1, b"z", 90, [PageAsk(3, 8, b"a", True), PageAsk(4, 8, b"a", False, False, 99)], b"/", 2),
+    RegPages(BLOB, 1, b"z", 90, [PageAsk(3, 8, b"a", True), PageAsk(4, 8, b"a", False, False, 99, BALLOT)], b"/", 2),
     RegBlanks([1, 65535], 9),
     RegFence([1, 65535], 9),
     RegPull(3, KEY, 1024, ballots_only=True, promises=True),
@@ -157,6 +158,7 @@ REQUESTS: list[Request] = [
     CoWatch("nodes/", 41, 30.0),
 ]
 
+CHANGES = Changes(BALLOT, BLOB, [(b"name", BALLOT, b"listing")], [b"queued"])
 REPLIES: list[Reply] = [
     Ok(),
     InRoom(300, 70000),
@@ -170,7 +172,7 @@ REPLIES: list[Reply] = [
     RegRefused(BALLOT),
     RegStale(9),
     RegScanned([b"name"], BALLOT, [b"listing"], [b"state"], True),
-    RegPaged([Page(BALLOT, [b"name"], [b"listing"], True, BALLOT), Page(BALLOT)], 70_000),
+    RegPaged([Page(BALLOT, [b"name"], [b"listing"], True, BALLOT, CHANGES), Page(BALLOT)], 70_000),
     RegPulled([KEY], BALLOT, [b"listing"], [b"state"], [4], False, 9, BALLOT, BALLOT, BALLOT),
     RegBlank([1, 65535]),
     RegLeft(9),

@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from bench import bulk, choices, idle, neighbours, network, profile, repair, rivals, scale, signed, targets
+from bench import bulk, busy, choices, idle, neighbours, network, profile, repair, rivals, scale, signed, targets
 from tests.process.machine import own_network
 
 SHORT = ["--seconds", "1", "--rounds", "1"]
@@ -60,6 +60,13 @@ def test_neighbours_are_measured_beside_a_load(capsys: pytest.CaptureFixture[str
     _, load, get, put, *_ = capsys.readouterr().out.splitlines()
     assert load.startswith("beside list") and "GET" in get and "PUT" in put
     assert float(get.split()[-1]) > 0 and float(put.split()[-1]) > 0
+
+
+@pytest.mark.long
+def test_lists_are_measured_beside_writes(capsys: pytest.CaptureFixture[str]) -> None:
+    assert busy.main([*SHORT, "--servers", "objstore", "--only", "folders 1KiB of 5,000, 1 at"]) == 0
+    _, elsewhere, among, *_ = capsys.readouterr().out.splitlines()
+    assert "once, elsewhere" in elsewhere and "once, among" in among
 
 
 @pytest.mark.long

@@ -66,7 +66,7 @@ async def _list(work: Workload, prefix: str) -> None:
             page = await engine.list_objects(work.bucket, prefix=prefix)
             return json.dumps({key: entry.etag for key, entry in zip(page.keys, page.entries, strict=True)}).encode()
 
-        return await engine.listed(work.bucket, prefix, make)
+        return await engine.listed(work.bucket, prefix, prefix, make)
 
     start = work.history.now()
     try:

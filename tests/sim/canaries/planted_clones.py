@@ -41,7 +41,7 @@ CANARIES = (
     Canary(
         "no room to end a loan",
         "objstore.engine.moving",
-        (Edit("frees=True", "frees=False"),),
+        (Edit("(body), frees=True", "(body), frees=False"),),
         "pytest tests/unit/repair/test_clones.py",
         "INV-24: on a full disk what was lent is never taken back",
         limit=1,

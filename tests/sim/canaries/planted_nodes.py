@@ -167,7 +167,7 @@ CANARIES = (
     ),
     Canary(
         "a delete marker as witness",
-        "objstore.node.register_pages",
+        "objstore.register.scan",
         (Edit(" and not is_hidden(listing)", ""),),
         "pytest tests/unit/engine/test_rollup.py",
         "INV-33: a common prefix is missing from a list because its first key is under a delete marker",

@@ -38,6 +38,7 @@ def test_every_bench_has_its_parameters_here() -> None:
         "servers",
         "neighbours",
         "bulk",
+        "busy",
         "rivals",
         "scale",
         "signed",

@@ -31,8 +31,8 @@ class Bucket:
     def between(self, start: bytes, end: bytes) -> list[bytes]:
         return [name for name in self.names if start <= name and (name < end or not end)]
 
-    def of_bucket(self, *_: object, worth: int) -> Any:
-        return SimpleNamespace(contents=b"digests")
+    def around(self, *_: object) -> Any:
+        return SimpleNamespace(contents=b"digests"), b""
 
     def holds(self, poll: object) -> bool:
         return True

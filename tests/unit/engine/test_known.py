@@ -21,7 +21,7 @@ def read(start: bytes, end: bytes, limit: int, whole: bytes = b"w") -> Page:
 
 
 def add(known: Known, start: bytes, end: bytes, page: Page, partition: int = 1) -> None:
-    known.add(BUCKET, Space.OBJECT, end, {partition: start}, {partition: page})
+    known.add(BUCKET, Space.OBJECT, end, {partition: start}, {partition: page}, {})
 
 
 def find(known: Known, start: bytes, end: bytes = b"", limit: int = 4, partition: int = 1) -> Page | None:

@@ -13,19 +13,22 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from objstore.engine import pages
 from objstore.engine.batching import ReadBatches
 from objstore.engine.buckets import ENABLED
 from objstore.engine.folders import PATIENCE_MIN, Folders
+from objstore.engine.known import Known
 from objstore.engine.listed import Listed
 from objstore.engine.moving import object_key
 from objstore.engine.pages import HEDGE_S
 from objstore.engine.peers import Peers
-from objstore.engine.still import BOARDS_S, Still
+from objstore.engine.still import BOARDS_S, Poll, Still
 from objstore.engine.types import Deleted, WriteCondition
 from objstore.engine.vouching import TRUSTED_S
+from objstore.model.clock import Ballot
 from objstore.model.errors import NoSuchKey
-from objstore.model.records import Space
-from objstore.wire.messages import RegPages, RegPrepare, RegReads, Request
+from objstore.model.records import ListEntry, Space, encode
+from objstore.wire.messages import RegAccept, RegPages, RegPrepare, RegReads, Request
 from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
@@ -45,10 +48,10 @@ class Lister:
     async def put(self, key: str, bucket: str = "b", data: bytes = b"x") -> None:
         await self.sim.engines[1].put_object(bucket, key, body(data), len(data), {})
 
-    async def look(self) -> tuple[list[str], bool]:
+    async def look(self, prefix: str = "") -> tuple[list[str], bool]:
         """The keys, and whether a node was asked for them."""
         self.asked.clear()
-        return (await self.sim.engines[0].list_objects("b")).keys, bool(self.asked)
+        return (await self.sim.engines[0].list_objects("b", prefix=prefix)).keys, bool(self.asked)
 
     async def settle(self, look: Callable[[], Awaitable[tuple[list[str], bool]]] | None = None) -> None:
         """Pages are read and kept, and the next poll is not due for a while."""
@@ -68,17 +71,19 @@ class Lister:
         except NoSuchKey:
             return None, len(self.asked)
 
-    async def listed(self, meanwhile: Callable[[], Awaitable[None]] | None = None) -> tuple[list[str], bool]:
+    async def listed(
+        self, meanwhile: Callable[[], Awaitable[None]] | None = None, prefix: str = ""
+    ) -> tuple[list[str], bool]:
         """The keys, and whether they were kept."""
         made = []
 
         async def make() -> bytes:
             if meanwhile is not None:
                 await meanwhile()
-            made.append(await self.engine.list_objects("b"))
+            made.append(await self.engine.list_objects("b", prefix=prefix))
             return " ".join(made[0].keys).encode()
 
-        return (await self.engine.listed("b", "all", make)).decode().split(), not made
+        return (await self.engine.listed("b", prefix, prefix, make)).decode().split(), not made
 
 
 Script = Callable[[Lister], Awaitable[None]]
@@ -125,6 +130,27 @@ def test_writes_to_another_bucket_cost_no_question(play: Callable[[Script], None
         await lister.settle()
         await lister.put("second", "other")
         assert await lister.look() == (KEYS, False)
+
+    play(script)
+
+
+def test_a_folder_holds_still_while_others_are_written(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        look, inside = partial(lister.look, "a/b/k"), [f"a/b/{key}" for key in KEYS]
+        for key in inside:
+            await lister.put(key)
+        await lister.settle(look)
+        for key in ("a/b", "a/b0", "a/c/k", "k"):
+            await lister.put(key)
+        assert await look() == (inside, False)
+        assert [await lister.listed(prefix="a/b/") for _ in range(3)][-1] == (inside, True)
+        lister.asked.clear()
+        assert (await lister.engine.list_objects("b", prefix="a/b/", delimiter="1")).prefixes == ["a/b/k01", "a/b/k1"]
+        partitions = [ask.partition for one in lister.asked if isinstance(one, RegPages) for ask in one.asks]
+        assert len(partitions) == len(set(partitions)) > 1, "one replica tells what is not known"
+        await lister.put("a/b/k/deep/er")
+        assert await look() == (["a/b/k/deep/er", *inside], True)
+        assert await lister.listed(prefix="a/b/") == (["a/b/k/deep/er", *inside], False)
 
     play(script)
 
@@ -237,6 +263,31 @@ def test_one_replica_does_not_speak_for_what_it_alone_has_accepted_since(
     play(script)
 
 
+def test_nor_does_it_in_a_page(play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(lister: Lister) -> None:
+        told, alone = pages._told, list[bytes]()
+
+        async def late(peers: Peers, what: Any, starts: Any, since: Any, poll: Poll) -> Any:
+            key, ballot = object_key(what.bucket, b"alone"), Ballot(1 << 62, 1).pack()
+            at = peers.topology.partition_of_register(key)
+            accept = RegAccept(
+                at, peers.topology.meta_view(at).tag, key.pack(), ballot, encode(ListEntry(1, "", 1)), b"s"
+            )
+            await peers.call(poll.alike[at].teller, accept)
+            found, slow = await told(peers, what, starts, since, poll)
+            alone.extend(found[at].names[:1])
+            return found, slow
+
+        bucket, registers = await lister.engine.get_bucket("b"), lister.engine.registers
+        what = pages.Range(bucket.id, Space.OBJECT, b"", 50)
+        starts = dict.fromkeys(lister.engine.peers.topology.partitions_of(bucket.id), b"")
+        monkeypatch.setattr(pages, "_told", late)
+        found = await pages._by_poll(lister.engine.peers, what, starts, {}, Known(), registers.still)
+        assert alone == [b"alone"] and len(found) == len(starts) - 1
+
+    play(script)
+
+
 def test_a_list_that_comes_again_is_kept_until_the_bucket_changes(play: Callable[[Script], None]) -> None:
     async def script(lister: Lister) -> None:
         assert [await lister.listed() for _ in range(3)] == [(KEYS, False), (KEYS, False), (KEYS, True)]
@@ -261,7 +312,7 @@ def test_no_list_is_kept_that_met_a_change_nor_more_than_there_is_room_for(
         assert not listed._kept, "the bucket has those digests again when that key is deleted and forgotten"
         await lister.settle()
         for number in range(400):
-            await listed.get("b", number // 2, partial(asyncio.sleep, 0, bytes(10_000)))
+            await listed.get("b", "", number // 2, partial(asyncio.sleep, 0, bytes(10_000)))
         assert 0 < len(listed._kept) < 10
 
     monkeypatch.setattr("objstore.engine.listed.BYTES_MAX", 100_000)
@@ -324,6 +375,19 @@ def test_a_folder_that_was_read_ahead_shows_each_write_now_and_when_the_bucket_h
         for _ in range(2):
             assert new in (await lister.engine.list_objects("b", prefix=folders[-1])).keys
             await lister.settle()
+
+    play(script)
+
+
+def test_a_tree_is_read_ahead_beside_writes_to_another(play: Callable[[Script], None]) -> None:
+    async def script(lister: Lister) -> None:
+        folders = await _tree(lister)
+        await lister.put("u/new")
+        assert await _walk(lister, sorted(folders)[:10]) == PATIENCE_MIN
+        (known,) = lister.engine._folders._buckets.values()
+        assert known.rows.range_of(b"t/d/")[1] == b"t0", "no further than what holds still"
+        await lister.put(new := "t/d/a/new")
+        assert new in (await lister.engine.list_objects("b", prefix="t/d/a/")).keys
 
     play(script)
 
