@@ -33,6 +33,8 @@ LIST_WORTH: Final = 8  # ... a look of a list counts as so many
 SLOW_S: Final = 10.0  # for which others tell in place of one who was late
 TOLD_BY_ONE: Final = 5  # partitions
 PAUSE_S: Final = TRUSTED_S / 2  # between polls, so that the next is there before the last has run out
+EARLY: Final = 4  # looks of lists that polls have served pay for one before its time, after a write,
+CREDIT_MAX: Final = 16 * EARLY  # ... and so many are saved up
 BOARDS_S: Final = 0.01  # in which nodes of this machine hand theirs over
 
 _Majorities = Mapping[int, tuple[NodeId, ...]]  # by partition
@@ -62,6 +64,7 @@ class _Bucket:
     asked_at: float = -inf
     is_asking: bool = False
     lacks_boards: bool = False  # at the last try
+    credit: int = 0
     wanted: int = 0  # in reads,
     wanted_since: float = -inf
 
@@ -83,12 +86,20 @@ class Still:
 
     def of_range(self, bucket: BucketId, space: Space, start: bytes, end: bytes) -> Poll | None:
         """One that `holds` now for the names from `start` below `end`, and maybe for no others. Of a bucket that is
-        being written only a complete one: to ask of some partitions first, and then of others, would take longer."""
-        if poll := self.of_bucket(bucket, space):
+        being written only a complete one: to ask of some partitions first, and then of others, would take longer.
+        Where lists are far more than writes, one that finds none begins the next."""
+        poll, known = self.of_bucket(bucket, space), self._buckets[bucket, space]
+        if poll is not None:
+            known.credit = min(known.credit + 1, CREDIT_MAX)
             return poll
         kind = RegisterKey(bucket, space, b"").pack()
         folder = folder_around(kind + start, kind + end)
-        return self._of_folder(bucket, space, folder) if folder else None
+        poll = self._of_folder(bucket, space, folder) if folder else None
+        if poll is None and known.credit >= EARLY and not known.is_asking:
+            known.credit -= EARLY
+            known.asked_at = asyncio.get_running_loop().time()
+            self._ask(bucket, space, known)
+        return poll
 
     def around(self, bucket: BucketId, space: Space, prefix: bytes) -> tuple[Poll, bytes] | None:
         """A complete one that `holds` now for the widest folder that has all names with this prefix, and that folder;

@@ -22,7 +22,7 @@ from objstore.engine.listed import Listed
 from objstore.engine.moving import object_key
 from objstore.engine.pages import HEDGE_S
 from objstore.engine.peers import Peers
-from objstore.engine.still import BOARDS_S, Poll, Still
+from objstore.engine.still import BOARDS_S, CREDIT_MAX, EARLY, PAUSE_S, Poll, Still
 from objstore.engine.types import Deleted, WriteCondition
 from objstore.engine.vouching import TRUSTED_S
 from objstore.model.clock import Ballot
@@ -119,6 +119,31 @@ def test_each_write_of_another_gateway_is_in_the_next_list(play: Callable[[Scrip
         await lister.settle()
         await lister.sim.engines[1].delete_object("b", KEYS[0])
         assert await lister.look() == ([*KEYS[1:], "new"], True)
+
+    play(script)
+
+
+def test_after_a_write_nodes_are_polled_at_once_for_as_long_as_that_pays(
+    play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def script(lister: Lister) -> None:
+        for _ in range(EARLY):
+            await lister.look()
+        for number in range(3):
+            await lister.put(f"new{number}")
+            await asyncio.sleep(0.01)
+            asked = []
+            for _ in range(EARLY + 2):
+                asked.append((await lister.look())[1])
+                await asyncio.sleep(0.002)
+            assert asked[0] and not any(asked[2:])
+        ask, polls, began = Still._ask, [], asyncio.get_running_loop().time()
+        monkeypatch.setattr(Still, "_ask", lambda *what: polls.append(what[2]) or ask(*what))
+        for _ in range(60):
+            await lister.put("hot")
+            assert (await lister.look())[0][0] == "hot"
+        due = (asyncio.get_running_loop().time() - began) / PAUSE_S + 1
+        assert polls.count(Space.OBJECT) <= due + CREDIT_MAX // EARLY
 
     play(script)
 
@@ -379,7 +404,11 @@ def test_a_folder_that_was_read_ahead_shows_each_write_now_and_when_the_bucket_h
     play(script)
 
 
-def test_a_tree_is_read_ahead_beside_writes_to_another(play: Callable[[Script], None]) -> None:
+def test_a_tree_is_read_ahead_beside_writes_to_another(
+    play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("objstore.engine.still.CREDIT_MAX", 0)
+
     async def script(lister: Lister) -> None:
         folders = await _tree(lister)
         await lister.put("u/new")
