@@ -195,6 +195,27 @@ def test_what_is_known_costs_few_lists_a_second_round(trouble: str, monkeypatch:
     assert len(rounds) <= 31
 
 
+def test_what_a_replica_cannot_follow_is_forgotten_though_others_can() -> None:
+    """Else each list would lose a round by it until that replica is repaired."""
+
+    async def main() -> None:
+        replicas, memory, shown = Replicas(Random(1)), Known(), encode(ListEntry(1, "", 0))
+        peers = cast(Peers, replicas)
+        for one in replicas.of.values():
+            one.accept(b"a", bytes(16), shown)
+        for _ in range(2):
+            await agreed_pages(peers, WHAT, {1: b""}, 1e9, memory)
+        known = pages._recalled(memory, WHAT, {1: b""})
+        for one in replicas.of.values():
+            one.accept(b"b", bytes(16), shown)
+        replicas.of[ALL[0]].trail = Trail()
+        replicas.is_up = ALL[:3].__contains__  # type: ignore[method-assign, assignment]
+        assert known and not await pages._asked(peers, WHAT, {1: b""}, known, memory, 1e9)
+        assert not memory.wholes(WHAT.bucket, WHAT.space, [1], FLAT)
+
+    run(main, 1)
+
+
 def test_memory_follows_only_from_where_it_is_and_keeps_no_tombstones() -> None:
     known, where = Known(), (WHAT.bucket, WHAT.space, 1)
     for _ in range(2):
