@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
+from objstore.engine.together import Together
 from objstore.model.ids import BucketId
 from objstore.model.limits import MIB, SCAN_BOUND_BYTES_MAX, SCAN_RECORDS_MAX
 from objstore.model.records import Space
@@ -48,6 +49,7 @@ class Known:
         self._partitions: dict[_Key, Stretches] = {}  # those used last come last
         self._bytes = 0
         self._untried: dict[tuple[BucketId, Space, Rollup], int] = {}
+        self.vouching = Together[Any, dict[int, Page]]()  # lists that need no more than a majority's word for it
 
     def find(
         self,

@@ -4,7 +4,7 @@ First by that of the whole partition, which acceptors know without reading a row
 is being written there or was missed, by that of the page; where these differ too, the caller compares whole pages.
 Partitions share nodes, so each node is asked once for all of them. What is known from lists before needs no replica
 that tells it, only the majority that vouches, or tells the same changes of it (INV-40). Where the bucket holds still,
-that has vouched already (INV-32).
+that has vouched already (INV-32); else many lists may share its answers (INV-41).
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from enum import Enum
+from functools import partial
 from typing import NamedTuple, TypeAlias
 
 import xxhash
@@ -69,10 +70,14 @@ async def agreed_pages(
     left = {partition: start for partition, start in starts.items() if partition not in pages}
     is_tried = memory.is_worth_trying(what.bucket, what.space, what.rollup)
     known = {partition: page for partition, page in known.items() if partition in left and is_tried}
-    pages |= await _asked(peers, what, left, known, memory, deadline)
+    if len(known) == len(left) and not _short(what, known):
+        kind, wish = (what.bucket, what.space, what.rollup, *left), _Wish(what, left, known, deadline)
+        pages |= await memory.vouching.get(kind, wish, partial(_vouched, peers, memory))
+    else:
+        pages |= (await _asked(peers, what, left, known, memory, deadline)).agreed
     if changed := {partition: starts[partition] for partition in known if partition not in pages}:
         memory.note_outdated(what.bucket, what.space, what.rollup)
-        pages |= await _asked(peers, what, changed, {}, memory, deadline)
+        pages |= (await _asked(peers, what, changed, {}, memory, deadline)).agreed
     return pages
 
 
@@ -142,9 +147,26 @@ def _short(what: Range, known: Mapping[int, Page]) -> set[int]:
     return {p for p, page in known.items() if page.more and len(page.names) < what.limit_of(p)}
 
 
+class _Wish(NamedTuple):
+    what: Range
+    starts: Starts
+    known: Mapping[int, Page]
+    deadline: float
+
+
+async def _vouched(peers: Peers, memory: Known, wishes: list[_Wish]) -> list[dict[int, Page]]:
+    """By one round, that of the first: digests and changes are of whole partitions. All recall anew, as they came
+    under different digests."""
+    if len(wishes) > 1:
+        wishes = [wish._replace(known=_recalled(memory, wish.what, wish.starts)) for wish in wishes]
+    first, *others = wishes
+    asking = await _asked(peers, first.what, first.starts, first.known, memory, first.deadline)
+    return [asking.agreed, *map(asking.vouched_for, others)]
+
+
 async def _asked(
     peers: Peers, what: Range, starts: Starts, known: Mapping[int, Page], memory: Known, deadline: float
-) -> dict[int, Page]:
+) -> _Asking:
     since = memory.wholes(what.bucket, what.space, starts, what.rollup) | {p: page.whole for p, page in known.items()}
     asking = _Asking(peers, what, starts, known, since)
     await asking.run(deadline)
@@ -156,7 +178,7 @@ async def _asked(
             memory.forget(what.bucket, what.space, partition, whole, what.rollup)
         elif changes := next((page.changes for page in said if page.changes), None):
             memory.follow(what.bucket, what.space, partition, changes, what.rollup)
-    return asking.agreed
+    return asking
 
 
 class _Asking:
@@ -205,6 +227,15 @@ class _Asking:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    def vouched_for(self, wish: _Wish) -> dict[int, Page]:
+        """Of what another list knows of these partitions, by the same answers."""
+        end, rollup = wish.what.end, wish.what.rollup
+        return {
+            p: page
+            for p, known in wish.known.items()
+            if (page := brought_up(self._views[p].sets, self.pages[p], known, wish.starts[p], end, rollup))
+        }
 
     def _those_that_differ(self) -> Asks:
         """Who does not vouch for what was told, and was not asked of the page itself yet."""

@@ -6,6 +6,7 @@ from tests.sim.canaries.canary import Canary, Edit
 
 TRAIL = "objstore.register.trail"
 FOLLOWING = "pytest tests/unit/engine/test_following.py"
+TOGETHER = "pytest tests/unit/engine/test_together.py"
 
 CANARIES = (
     Canary(
@@ -53,6 +54,28 @@ CANARIES = (
         (Edit("(has_held and page.digest)", "page.digest"),),
         "pytest tests/unit/engine/test_still.py",
         "INV-32: a list shows what one acceptor alone has accepted",
+        limit=1,
+    ),
+    Canary(
+        "a list that joins one under way",
+        "objstore.engine.together",
+        (
+            Edit(
+                "return (await work([wish]))[0]",
+                "found = (await work([wish]))[0]; [late.done() or late.set_result(found)"
+                " for late in getattr(self._next, 'members', ())]; return found",
+            ),
+        ),
+        TOGETHER,
+        "INV-41: a list lacks what was written just before it",
+        limit=1,
+    ),
+    Canary(
+        "a list that takes the round of another for its own",
+        "objstore.engine.pages",
+        (Edit("brought_up(self._views[p].sets, self.pages[p], known, wish.starts[p], end, rollup)", "known"),),
+        TOGETHER,
+        "INV-41: what is known is shown without the changes that were told",
         limit=1,
     ),
 )

@@ -173,7 +173,7 @@ def test_what_is_known_costs_few_lists_a_second_round(trouble: str, monkeypatch:
         for one in replicas.of.values():
             one.accept(name, time.to_bytes(16), listing)
 
-    async def counted(*arguments: Any) -> dict[int, Page]:
+    async def counted(*arguments: Any) -> object:
         rounds.append(arguments)
         return await asked(*arguments)
 
@@ -210,7 +210,7 @@ def test_what_a_replica_cannot_follow_is_forgotten_though_others_can() -> None:
             one.accept(b"b", bytes(16), shown)
         replicas.of[ALL[0]].trail = Trail()
         replicas.is_up = ALL[:3].__contains__  # type: ignore[method-assign, assignment]
-        assert known and not await pages._asked(peers, WHAT, {1: b""}, known, memory, 1e9)
+        assert known and not (await pages._asked(peers, WHAT, {1: b""}, known, memory, 1e9)).agreed
         assert not memory.wholes(WHAT.bucket, WHAT.space, [1], FLAT)
 
     run(main, 1)
