@@ -58,8 +58,19 @@ class Connection:
     """Use `open_connection`. One request at a time. `buffer`: may be that of all connections of a thread."""
 
     __slots__ = (
-        "_answer", "_buffer", "_chunks", "_closes", "_head", "_left", "_out", "_pieces", "_question", "_sink",
-        "_socket", "began",
+        "_answer",
+        "_buffer",
+        "_chunks",
+        "_closes",
+        "_head",
+        "_left",
+        "_out",
+        "_pieces",
+        "_question",
+        "_sent",
+        "_sink",
+        "_socket",
+        "began",
     )  # fmt: skip
 
     def __init__(self, sock: socket.socket, buffer: bytearray | None = None) -> None:
@@ -74,11 +85,17 @@ class Connection:
         self._sink: Sink | None = None
         self._closes: bytes | None = None  # the server says so
         self._out: memoryview | bytes = b""
+        self._sent = 0  # of this question
         self._pieces: Iterator[bytes | memoryview] = iter(())
 
     @property
     def is_open(self) -> bool:
         return self._socket is not None
+
+    @property
+    def moved(self) -> int:
+        """Bytes of the last question that were sent, and of an answer of known length that is still coming."""
+        return self._sent + (self._answer.size - self._left if self._answer is not None else 0)
 
     def fileno(self) -> int:
         """-1 once it is closed."""
@@ -93,7 +110,7 @@ class Connection:
 
     def begin(self, question: Question) -> bool:
         """As `send`."""
-        self._question, self._out = question, question.head
+        self._question, self._out, self._sent = question, question.head, 0
         self._pieces = filter(None, question.pieces())  # an empty one would be taken for the end
         self.began = time.monotonic()
         return self.send()
@@ -106,6 +123,7 @@ class Connection:
         try:
             for _ in range(TURNS):
                 sent = sock.send(out := self._out)
+                self._sent += sent
                 self._out = memoryview(out)[sent:] if sent < len(out) else next(self._pieces, b"")
                 if not self._out:
                     return True

@@ -89,7 +89,7 @@ class Tick(msgspec.Struct, frozen=True, tag=True):
 
     at_s: float  # since its job began
     ops: int
-    bytes: int
+    bytes: int  # of large objects also those of operations under way
     errors: int
     counts: Sequence[tuple[int, int]] = ()  # these three: as of `Histogram`
     total_us: int = 0
@@ -116,6 +116,8 @@ class Done(msgspec.Struct, frozen=True, tag=True):
     total_us: int
     longest_us: int
     first_counts: list[tuple[int, int]]
+    first_total_us: int
+    first_longest_us: int
     keys: int = 0  # that were listed
     overdue: int = 0  # at a rate: operations that were due before the end, and never began
 

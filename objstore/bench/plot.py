@@ -29,8 +29,8 @@ def draw(values: Sequence[tuple[float, float]], marks: Sequence[Mark], *, unit: 
         for one in range(low, high + 1):
             cells[one // 4][x // 2] |= _DOTS[x % 2][one % 4]
         last = y
-    labels = [f"{top * (HEIGHT - row) / HEIGHT:,.0f}" for row in range(HEIGHT)]
-    wide = max(map(len, [*labels, "0"]))
+    labels = [f"{round(top * row / HEIGHT, 2):,.12g}" for row in reversed(range(HEIGHT))]  # where each row begins
+    wide = max(map(len, labels))
     lines = [unit]
     for row, label in enumerate(labels):
         lines.append(f"{label:>{wide}} ┤{''.join(map(chr, cells[row]))}".replace(chr(_EMPTY), " ").rstrip())
@@ -38,7 +38,7 @@ def draw(values: Sequence[tuple[float, float]], marks: Sequence[Mark], *, unit: 
     placed = sorted((min(WIDTH - 1, max(0, int(mark.at_s / end_s * WIDTH))), mark.text) for mark in marks)
     for place, _ in placed:
         axis[place] = "▲"
-    lines.append(f"{'0':>{wide}} └{''.join(axis)} {end_s:,.0f} s")
+    lines.append(f"{'':>{wide}} └{''.join(axis)} {end_s:,.0f} s")
     for place, text in placed:
         lines.append(" " * (wide + 2 + min(place, max(0, WIDTH - len(text)))) + text)
     return lines

@@ -22,6 +22,7 @@ BEGIN_AFTER_S = 0.3  # so that all processes have read their jobs by then
 ENDING_S = 90.0  # for what is under way when the time is over
 LINE_BYTES_MAX = 4 << 20
 SAMPLE_S = 0.5
+_HAS_ENDED = "a process of the load has ended; what it said stands above"
 
 Told = Callable[[int, Tick], None]
 
@@ -40,13 +41,22 @@ class Workers:
         self._ending = False
 
     async def __aenter__(self) -> Workers:
-        for _ in range(self._count):
-            process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "objstore.bench.worker",
-                stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, limit=LINE_BYTES_MAX,
-                start_new_session=True,  # Ctrl-C is for the one that ends them
-            )  # fmt: skip
-            self._processes.append(process)
+        """Once all are ready: their start would count as latency of the server."""
+        try:
+            for _ in range(self._count):
+                process = await asyncio.create_subprocess_exec(
+                    sys.executable, "-m", "objstore.bench.worker",
+                    stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, limit=LINE_BYTES_MAX,
+                    start_new_session=True,  # Ctrl-C is for the one that ends them
+                )  # fmt: skip
+                self._processes.append(process)
+            for process in self._processes:
+                assert process.stdout is not None
+                if not await process.stdout.readline():
+                    raise Broken(_HAS_ENDED)
+        except BaseException:
+            await self.__aexit__()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -56,8 +66,11 @@ class Workers:
         await asyncio.gather(*(process.communicate() for process in self._processes))  # which closes the pipes too
         self._processes.clear()
 
-    async def restart(self) -> None:
+    async def _restart(self, readers: Sequence[asyncio.Task[Done]]) -> None:
         """After a job that was broken off: nobody works on."""
+        for reader in readers:
+            reader.cancel()
+        await asyncio.gather(*readers, return_exceptions=True)
         await self.__aexit__()
         await self.__aenter__()
 
@@ -76,17 +89,19 @@ class Workers:
         begin_s = time.monotonic() + BEGIN_AFTER_S
         begun = [msgspec.structs.replace(job, begin_s=begin_s) for job in jobs]
         self._ending = False
+        tasks = [asyncio.create_task(self._one(job, told)) for job in begun]
         try:
-            return list(await asyncio.gather(*(self._one(job, told) for job in begun)))
+            return list(await asyncio.gather(*tasks))
         except BaseException:
-            await asyncio.shield(self.restart())
+            await asyncio.shield(self._restart(tasks))
             raise
 
     async def _one(self, job: Job, told: Told) -> Done:
         process = self._processes[job.process]
         assert process.stdin is not None and process.stdout is not None
-        process.stdin.write(msgspec.json.encode(job) + b"\n")
-        await process.stdin.drain()
+        with contextlib.suppress(ConnectionError):  # it has ended, which reading tells
+            process.stdin.write(msgspec.json.encode(job) + b"\n")
+            await process.stdin.drain()
         deadline = job.phase.seconds + ENDING_S
         try:
             async with asyncio.timeout(deadline):
@@ -103,7 +118,7 @@ class Workers:
             raise Broken(f"a process of the load has not ended its phase after {deadline:.0f} s") from None
         finally:
             self._at_work.discard(job.process)
-        raise Broken("a process of the load has ended; what it said stands above")
+        raise Broken(_HAS_ENDED)
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,7 +55,7 @@ async def measure_repair(session: Session, phase: Phase, progress: Progress, har
         await asyncio.sleep(QUIET_S)
     if session.is_over:
         raise Ended("it was ended before the node was")
-    meter = Meter(session.pids) if session.pids is not None else None
+    meter = _begun_meter(session)
     seen = _Seen(phase, progress)
     readers: asyncio.Task[Measured] | None = None
     if phase.rate:
@@ -67,8 +67,8 @@ async def measure_repair(session: Session, phase: Phase, progress: Progress, har
             if found.state == "working" and not seen.works:
                 seen.works = True
                 seen.mark("repair begins")
-                if meter is not None:
-                    meter.look()
+            elif not seen.works:  # it may be well under way at the next look, or over
+                meter = _begun_meter(session)
             seen.add(found)
             if seen.passed > REPAIR_S:
                 raise Unavailable(f"the cluster is not whole after {REPAIR_S:.0f} s: {found.text}")
@@ -86,7 +86,7 @@ async def measure_repair(session: Session, phase: Phase, progress: Progress, har
         if readers is not None:
             readers.cancel()
             await asyncio.gather(readers, return_exceptions=True)  # before anybody else needs their processes
-    result = summary(phase, [], seen.series, seen.marks, meter if seen.works else None)
+    result = summary(phase, [], seen.series, seen.marks, meter if found.objects else None)
     result = msgspec.structs.replace(
         result, ops=found.objects, bytes=found.bytes, seconds=found.seconds, early=session.is_over
     )
@@ -98,6 +98,14 @@ async def measure_repair(session: Session, phase: Phase, progress: Progress, har
         retried=reads.retried, verified=reads.verified, mismatches=reads.mismatches, processes=reads.processes,
         client_cpu_s=reads.client_cpu_s * during.count / max(1, reads.ops),
     )  # fmt: skip
+
+
+def _begun_meter(session: Session) -> Meter | None:
+    if session.pids is None:
+        return None
+    meter = Meter(session.pids)
+    meter.look()
+    return meter
 
 
 class _Seen:

@@ -13,6 +13,7 @@ from objstore.bench.model import Measured, Phase, Result
 
 OVERDUE_MIN = 2  # so many may be due in the last instant
 REPAIR_S_MIN = 5.0
+PAGES_DIFFER = 1.1
 STOLEN = 0.05  # more is worth a word
 CLIENT_BUSY = 0.85  # of a core and process: from here on the load itself may be the limit
 # What bounds large objects.
@@ -74,8 +75,10 @@ def notes(one: Measured, limits: Mapping[str, float] = MappingProxyType({})) -> 
                 f"{milliseconds(one.latency.p50)} during; p99 {milliseconds(one.before.p99)} before, "
                 f"{milliseconds(one.latency.p99)} during: {one.latency.p99 / one.before.p99:.2f} x"
             )
-    elif rates := sorted(second.ops for second in one.series):
-        found.append(f"seconds: fastest {rates[-1]:,} op/s, median {median(rates):,.0f}, slowest {rates[0]:,}")
+    elif one.series:
+        curve, unit = throughput(one)
+        rates = sorted(rate for _, rate in curve)
+        found.append(f"seconds: fastest {rates[-1]:,.0f} {unit}, median {median(rates):,.0f}, slowest {rates[0]:,.0f}")
     if one.phase.operation == "degraded":
         found.append('what a gateway has in its cache needs no node, unless [gateway] cache = "off"')
     found += [f"with {header}" for header in one.phase.headers]
@@ -197,12 +200,8 @@ def compared(first: Sequence[Measured], second: Sequence[Measured]) -> list[str]
             rows.append((*name, *["-"] * 8))
             continue
         sides = [a for a, _ in pairs], [b for _, b in pairs]
-        rate: Callable[[Measured], float] = attrgetter("ops_per_s")
-        if all(a.keys and b.keys for a, b in pairs):  # who has written more has fuller pages
-            rate = attrgetter("keys_per_s")
-            of_a, of_b = (median(one.keys / one.ops for one in side) for side in sides)
-            said.append(f"{title(pairs[0][0].phase)}: rates are of keys; a page had {of_a:,.0f} in A, {of_b:,.0f} in B")
-        ratios = sorted(rate(a) / rate(b) for a, b in pairs)
+        rate, ratios, texts = _judged(pairs)
+        said += [f"{title(pairs[0][0].phase)}: {text}" for text in texts]
         rows.append(
             (
                 *name, *(_per_s(median(map(rate, side))) for side in sides),
@@ -211,6 +210,24 @@ def compared(first: Sequence[Measured], second: Sequence[Measured]) -> list[str]
             )
         )  # fmt: skip
     return aligned(rows) + said + _of_side("A", first) + _of_side("B", second)
+
+
+def _judged(pairs: Sequence[tuple[Measured, Measured]]) -> tuple[Callable[[Measured], float], list[float], list[str]]:
+    """What counts as the rate, the ratios in their order, and what has to be said of them."""
+    by_requests = sorted(a.ops_per_s / b.ops_per_s for a, b in pairs)
+    if pairs[0][0].phase.rate and all(a.latency.p50 for a, _ in pairs):
+        ratios = sorted(b.latency.p50 / a.latency.p50 for a, b in pairs)
+        return attrgetter("ops_per_s"), ratios, ["the rate is given, so A/B is the median latency of B over that of A"]
+    if not all(a.keys and b.keys for a, b in pairs):
+        return attrgetter("ops_per_s"), by_requests, []
+    of_a, of_b = (median(pair[side].keys / pair[side].ops for pair in pairs) for side in (0, 1))
+    texts = [f"rates are of keys; a page had {of_a:,.0f} in A, {of_b:,.0f} in B"]
+    if max(of_a, of_b) > PAGES_DIFFER * min(of_a, of_b):
+        texts.append(
+            f"that favours the fuller pages; by requests A/B is {median(by_requests):.2f}. "
+            "Without a phase that writes before it, both have as many objects"
+        )
+    return attrgetter("keys_per_s"), sorted(a.keys_per_s / b.keys_per_s for a, b in pairs), texts
 
 
 def _counts(one: Measured, kind: tuple[str, int, int]) -> bool:

@@ -42,10 +42,11 @@ Act = Callable[[], Awaitable[str]]  # does something to the cluster, says what
 
 @dataclass(frozen=True, slots=True)
 class Happening:
-    """`act` is done `at_s` seconds after the measured time of a phase began."""
+    """`act` is done `at_s` seconds after the measured time of a phase began, if that lasts so long."""
 
     at_s: float
     act: Act
+    name: str
 
 
 class Ended(ObjstoreError):
@@ -115,8 +116,8 @@ class Session:
                 return msgspec.structs.replace(summary(phase, warm, [], [], None), early=True)
             raise Ended("it was ended before the phase began")
         series = Series(phase, progress)
-        marks: list[Mark] = []
-        waiting = asyncio.create_task(_happen(happenings, marks))
+        ended = asyncio.Event()
+        happening = asyncio.gather(*[_happen(one, ended) for one in happenings])
         meter = Meter(self.pids) if self.pids is not None else None
         looking = asyncio.create_task(_look(meter))
         steal = Steal()
@@ -126,9 +127,10 @@ class Session:
             if meter is not None:
                 meter.look()
         finally:
-            waiting.cancel()
+            ended.set()
             looking.cancel()
-        await asyncio.gather(waiting, looking, return_exceptions=True)
+            marks = sorted(await happening, key=lambda mark: mark.at_s)
+        await asyncio.gather(looking, return_exceptions=True)
         self._has_gaps = phase.operation in DELETES
         with suppress(Unavailable):  # the gateway may have been killed: then before the next phase
             await self._close_gaps()
@@ -303,17 +305,18 @@ async def _look(meter: Meter | None) -> None:
         await meter.watch()
 
 
-async def _happen(happenings: Sequence[Happening], marks: list[Mark]) -> None:
+async def _happen(one: Happening, ended: asyncio.Event) -> Mark:
+    """What was begun is done, also if the phase ends meanwhile."""
     loop = asyncio.get_running_loop()
     begin = loop.time() + BEGIN_AFTER_S
-    for one in sorted(happenings, key=lambda one: one.at_s):
-        await asyncio.sleep(max(0.0, begin + one.at_s - loop.time()))
-        at = loop.time() - begin
-        try:
-            text = await one.act()
-        except ObjstoreError as error:
-            text = f"failed: {error}"
-        marks.append(Mark(round(at, 2), text))
+    with suppress(TimeoutError):
+        async with asyncio.timeout_at(begin + one.at_s):
+            await ended.wait()
+    at_s = round(loop.time() - begin, 2)
+    try:
+        return Mark(at_s, f"the phase ended before: {one.name}" if ended.is_set() else await one.act())
+    except ObjstoreError as error:
+        return Mark(at_s, f"failed: {one.name}: {error}")
 
 
 def summary(
@@ -322,8 +325,7 @@ def summary(
     latency, first = Histogram(), Histogram()
     for one in done:
         latency.merge(Histogram(one.counts, one.total_us, one.longest_us))
-        longest = max((place for place, _ in one.first_counts), default=0)
-        first.merge(Histogram(one.first_counts, 0, 1 << 62 if longest else 0))
+        first.merge(Histogram(one.first_counts, one.first_total_us, one.first_longest_us))
     return Measured(
         phase=phase,
         seconds=max((one.seconds for one in done), default=0.0),
@@ -332,7 +334,7 @@ def summary(
         errors=_errors(done),
         retried=sum(one.retried for one in done),
         latency=quantiles(latency),
-        first_byte=Quantiles(*(first.quantile_us(share) / 1000 for share in (0.5, 0.9, 0.99, 0.999))),
+        first_byte=quantiles(first),
         series=series,
         client_cpu_s=sum(one.cpu_s for one in done),
         processes=len(done),

@@ -26,8 +26,9 @@ from types import FrameType
 from objstore.bench.connection import BUFFER_BYTES, Answer, Connection, open_connection
 from objstore.bench.exchanges import BadAnswer
 from objstore.bench.histogram import Histogram
-from objstore.bench.model import TICK_S, Done, Job, Tick, decode_job, encode_line
+from objstore.bench.model import READS, TICK_S, WRITES, Done, Job, Tick, decode_job, encode_line
 from objstore.bench.steps import Request, Steps
+from objstore.model.limits import MIB
 
 RETRY_PAUSE_S = 0.05
 TIMEOUT_S = 60.0
@@ -38,13 +39,14 @@ _READABLE, _WRITABLE = select.POLLIN, select.POLLOUT  # equal to those of epoll
 class _Line:
     """One connection and what it is about."""
 
-    __slots__ = ("again", "began", "connection", "descriptor", "request", "writing")
+    __slots__ = ("again", "began", "connection", "descriptor", "moved", "request", "writing")
 
     def __init__(self) -> None:
         self.connection: Connection | None = None
         self.descriptor = -1
         self.request: Request | None = None
         self.began = 0.0
+        self.moved = 0  # bytes of its exchanges before the present one
         self.again = False  # it is the second attempt
         self.writing = False  # the socket is watched for room
 
@@ -66,13 +68,14 @@ class Load:
         self._busy = 0  # lines that are not over
         rate = self.phase.rate * job.connections / max(1, self.phase.connections)
         self._gap_s = 1 / rate if rate else 0.0  # between operations that are due, on average
-        self._due = job.begin_s
         self._overdue = 0  # operations that were due before the end, and never began
         self._chance = random.Random(f"{job.seed} {job.process} {job.begin_s}")  # other moments in each round
+        self._due = job.begin_s + (self._chance.expovariate(rate) if rate else 0.0)
+        self._unreachable = ""  # why no connection was made the last time
         self.bytes = self.retried = 0
         self.errors: dict[str, int] = {}
         self.latency, self.first_byte, self._recent = Histogram(), Histogram(), Histogram()
-        self._tick_bytes = self._tick_errors = 0
+        self._told_bytes = self._tick_errors = 0
         self._latencies_us: list[float] = []  # these three: since the last `_fold`
         self._first_bytes_us: list[float] = []
         self._moved = 0
@@ -119,7 +122,8 @@ class Load:
             ops=self.latency.count, bytes=self.bytes, errors=self.errors, retried=self.retried,
             verified=steps.verified, mismatches=steps.mismatches, seconds=seconds, cpu_s=_cpu_s() - cpu,
             written=steps.written, counts=self.latency.counts, total_us=self.latency.total_us,
-            longest_us=self.latency.longest_us, first_counts=self.first_byte.counts, keys=steps.keys,
+            longest_us=self.latency.longest_us, first_counts=self.first_byte.counts,
+            first_total_us=self.first_byte.total_us, first_longest_us=self.first_byte.longest_us, keys=steps.keys,
             overdue=self._overdue,
         )  # fmt: skip
 
@@ -131,18 +135,27 @@ class Load:
         self._recent.merge(found)
         self.first_byte.record(self._first_bytes_us)
         self.bytes += self._moved
-        self._tick_bytes += self._moved
         self._latencies_us, self._first_bytes_us, self._moved = [], [], 0
 
     def _tick(self, at_s: float) -> None:
         self._fold()
         latency = self._recent.counts, self._recent.total_us, self._recent.longest_us
+        moved = max(0, self.bytes + self._under_way() - self._told_bytes)
         try:
-            say(Tick(at_s, self._recent.count, self._tick_bytes, self._tick_errors, *latency))
+            say(Tick(at_s, self._recent.count, moved, self._tick_errors, *latency))
         except BrokenPipeError:
             os._exit(1)  # nobody is left who would end this
         self._recent = Histogram()
-        self._tick_bytes = self._tick_errors = 0
+        self._told_bytes, self._tick_errors = self._told_bytes + moved, 0
+
+    def _under_way(self) -> int:
+        """Bytes of large objects count as they move: none of them may end for many seconds."""
+        if self.phase.size < MIB or self.phase.operation not in (*WRITES, *READS, "replace", "range"):
+            return 0
+        moving = [
+            line.moved + line.connection.moved for line in self._lines.values() if line.request and line.connection
+        ]
+        return sum([min(moved, self.phase.size) for moved in moving])
 
     # --- when something is to be done without a socket that says so ---
 
@@ -185,13 +198,13 @@ class Load:
         if request is None:
             self._busy -= 1
             return
-        line.request, line.began, line.again = request, now if due is None else due, False
+        line.request, line.began, line.again, line.moved = request, now if due is None else due, False, 0
         self._ask(line, request)
 
     def _ask(self, line: _Line, request: Request) -> None:
         connection = line.connection or self._connect(line)
         if connection is None:
-            self._failed(line, "ConnectionError")
+            self._failed(line, f"no connection ({self._unreachable})")
             return
         try:
             sent = connection.begin(request)
@@ -213,20 +226,20 @@ class Load:
                 if answer := connection.receive():
                     if not connection.is_open:
                         self._hang_up(line)
-                    self._answered(line, request, answer)
+                    self._answered(line, connection, request, answer)
                     return
             if events & _WRITABLE and line.writing and connection.send():
                 self._watch(line, writing=False)
         except OSError as error:
             self._failed(line, type(error).__name__)
 
-    def _answered(self, line: _Line, request: Request, answer: Answer) -> None:
+    def _answered(self, line: _Line, answered: Connection, request: Request, answer: Answer) -> None:
         if answer.status != request.refusal if request.refusal else answer.status >= 300:
             self._failed(line, f"{answer.status} {_code(answer)}", keeps=True)
             return
         try:
             if request.exchanges is not None and self._steps.goes_on(request, answer):
-                line.again = False
+                line.again, line.moved = False, line.moved + answered.moved
                 self._ask(line, request)
                 return
         except BadAnswer as error:
@@ -267,7 +280,8 @@ class Load:
         endpoint = self.job.endpoint
         try:
             connection = open_connection(endpoint.host, endpoint.port, tls=endpoint.tls, buffer=self._buffer)
-        except OSError:
+        except OSError as error:
+            self._unreachable = error.strerror or type(error).__name__
             return None
         line.connection, line.descriptor, line.writing = connection, connection.fileno(), False
         self._lines[line.descriptor] = line
@@ -340,8 +354,9 @@ def say(line: Tick | Done) -> None:
 
 
 def main() -> None:
-    """One job per line of standard input, until it ends."""
+    """One job per line of standard input, until it ends. An empty line says that it is ready for the first."""
     load = None
+    os.write(sys.stdout.fileno(), b"\n")
     for job in map(decode_job, sys.stdin.buffer):
         load = Load(job, load if job.resumes else None)
         signal.signal(signal.SIGTERM, _ending(load))

@@ -26,9 +26,10 @@ from urllib.parse import unquote, urlsplit
 
 import msgspec
 
+from objstore.adapters.process import open_more_files
 from objstore.bench import limits, picture, report
 from objstore.bench.model import OPERATIONS, Endpoint, Measured, Phase, Result, decode_result, encode_result
-from objstore.bench.processes import Broken, Workers, matching
+from objstore.bench.processes import Workers, matching
 from objstore.bench.rebuild import measure_repair
 from objstore.bench.session import Ended, Happening, Progress, Session
 from objstore.cli.benchcluster import OwnCluster
@@ -37,7 +38,7 @@ from objstore.cli.main import EXIT_INTERRUPTED
 from objstore.cli.values import duration
 from objstore.config.kinds import parse_size
 from objstore.local.folder import locate
-from objstore.model.errors import InvalidRequest, Unavailable
+from objstore.model.errors import InvalidRequest, ObjstoreError
 from objstore.model.limits import MIB
 
 RATE_MAX = 1_000_000
@@ -124,6 +125,7 @@ def run(arguments: argparse.Namespace) -> int:
             raise InvalidRequest(f"{path} cannot be written: name a file in a folder that is there, and yours")
     match arguments.what:
         case "run" | "compare":
+            open_more_files()  # for the processes of the load
             try:
                 return asyncio.run(_run(arguments) if arguments.what == "run" else _compare(arguments))
             except asyncio.CancelledError:
@@ -136,10 +138,12 @@ async def _run(arguments: argparse.Namespace) -> int:
     phases = _phases(arguments)
     place = _place(arguments.endpoint, arguments.server)
     kills = _kills(arguments.kill, phases, place.cluster)
+    if place.cluster is not None and any(phase.operation == "repair" for phase in phases):
+        await place.cluster.to_repair()  # a refusal comes before all else is measured
     limits = _limits(place, phases)
     measured: list[Measured] = []
     line = LiveLine()
-    failure: Unavailable | Broken | None = None
+    failure: ObjstoreError | None = None
     async with Workers(arguments.processes) as workers:
         session = Session(place.endpoint, workers, arguments.processes, place.pids)
         try:
@@ -148,14 +152,17 @@ async def _run(arguments: argparse.Namespace) -> int:
                     for phase in phases:
                         measured.append(await measure_harmed(session, phase, line.show, place.cluster, kills))
                         line.end()
-        except (Unavailable, Broken) as error:  # what was measured is shown first
+        except ObjstoreError as error:  # what was measured is shown first
             if not measured:
                 raise
             failure = error
     result = _result(place, measured, limits, partial=session.is_over or len(measured) < len(phases))
-    print(encode_result(result).decode() if arguments.json else "\n".join(report.whole(result, plots=arguments.plot)))
-    if arguments.output is not None:
-        arguments.output.write_bytes(encode_result(result) + b"\n")
+    try:
+        print(
+            encode_result(result).decode() if arguments.json else "\n".join(report.whole(result, plots=arguments.plot))
+        )
+    finally:  # the reader of a pipe may be gone
+        _write([result], arguments.output)
     if arguments.picture is not None and measured:
         picture.draw([result], arguments.picture)
     if failure is not None:
@@ -167,19 +174,15 @@ async def measure_harmed(
     session: Session, phase: Phase, show: Progress, cluster: OwnCluster | None, kills: Sequence[Kill]
 ) -> Measured:
     """With what happens to the cluster meanwhile, which is whole again afterwards."""
-    if cluster is None:
+    now = [one for one in kills if one.operation == phase.operation]
+    if cluster is None or not (now or phase.operation == "repair"):
         return await session.measure(phase, show)
-    now = [kill for kill in kills if kill.operation == phase.operation]
-    harmed = cluster.nodes()[-1:] if phase.operation == "repair" else [kill.name for kill in now]
-    try:
+    async with cluster.harmed(lambda: session.is_over) as kill:
         if phase.operation == "repair":
-            look = await cluster.repair_of(harmed[0])
-            return await measure_repair(session, phase, show, partial(cluster.act, "kill", harmed[0]), look)
-        happenings = [Happening(kill.at_s, partial(cluster.act, "kill", kill.name)) for kill in now]
+            name = await cluster.to_repair()
+            return await measure_repair(session, phase, show, partial(kill, name), await cluster.repair_of(name))
+        happenings = [Happening(one.at_s, partial(kill, one.name), f"kill {one.name}") for one in now]
         return await session.measure(phase, show, happenings)
-    finally:
-        if harmed:
-            await cluster.restore(harmed)
 
 
 async def _compare(arguments: argparse.Namespace) -> int:
@@ -196,7 +199,7 @@ async def _compare(arguments: argparse.Namespace) -> int:
     limits = _limits(places[0], phases)
     found: tuple[list[Measured], list[Measured]] = ([], [])
     line = LiveLine()
-    failure: Unavailable | Broken | None = None
+    failure: ObjstoreError | None = None
     async with Workers(arguments.processes) as workers:
         a, b = (Session(place.endpoint, workers, arguments.processes, place.pids) for place in places)
         try:
@@ -205,7 +208,7 @@ async def _compare(arguments: argparse.Namespace) -> int:
                     for phase, _, side in product(phases, range(arguments.rounds), (0, 1)):
                         found[side].append(await (a, b)[side].measure(phase, line.show))
                         line.end()
-        except (Unavailable, Broken) as error:  # what was measured is shown first
+        except ObjstoreError as error:  # what was measured is shown first
             if not all(found):
                 raise
             failure = error
@@ -213,14 +216,20 @@ async def _compare(arguments: argparse.Namespace) -> int:
         _result(place, list(measured), limits, partial=a.is_over or len(measured) < len(phases) * arguments.rounds)
         for place, measured in zip(places, found, strict=True)
     ]  # fmt: skip
-    print(_ratios(*results))
-    if arguments.output is not None:
-        arguments.output.write_bytes(b"".join(encode_result(one) + b"\n" for one in results))
+    try:
+        print(_ratios(*results))
+    finally:
+        _write(results, arguments.output)
     if arguments.picture is not None and all(found):
         picture.draw(results, arguments.picture)
     if failure is not None:
         raise failure
     return _verdict([*found[0], *found[1]])
+
+
+def _write(results: Sequence[Result], path: Path | None) -> None:
+    if path is not None:
+        path.write_bytes(b"".join(encode_result(one) + b"\n" for one in results))
 
 
 def _ratios(a: Result, b: Result) -> str:
@@ -326,10 +335,13 @@ def _place(given: str | None, server: str | None) -> Place:
         try:
             where = urlsplit(given)
             port = where.port or (443 if where.scheme == "https" else 80)
+            (where.hostname or "").encode("idna")
         except ValueError:  # its words may hold the secret
             raise InvalidRequest(_NO_ENDPOINT) from None
         if where.scheme not in ("http", "https") or not where.hostname or not where.username or not where.password:
             raise InvalidRequest(_NO_ENDPOINT)
+        if where.path.strip("/") or where.query:
+            raise InvalidRequest("an endpoint ends with its port: the bench makes a bucket of its own")
         secret, _, token = map(unquote, where.password.partition(":"))
         return Place(
             Endpoint(
@@ -363,6 +375,8 @@ def _kills(texts: Sequence[str], phases: Sequence[Phase], cluster: OwnCluster | 
         if not texts:
             raise InvalidRequest("degraded needs to know which nodes die, and when: --kill n3@5s, once for each")
         operations = ["degraded"]
+    if texts and operations == ["repair"]:
+        raise InvalidRequest("repair kills the last node by itself: leave out --kill")
     found: list[Kill] = []
     for text in texts:
         parts = _KILL.fullmatch(text)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from functools import partial
+from math import inf
 from typing import TypeVar
 
 from objstore.admin.collect import observe
@@ -16,13 +18,16 @@ from objstore.bench.processes import with_children
 from objstore.bench.rebuild import Look, Rebuilt
 from objstore.local import commands
 from objstore.local.folder import Folder
-from objstore.model.errors import InvalidRequest, ObjstoreError
+from objstore.model.cluster import ErasureCode
+from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
 
 _CHAOS_TIMEOUT_S = 45.0
 _WHOLE_S = 180.0
 _NOTHING_S = 10.0  # that a dead node is given up for, and nothing is found to be repaired
 _TICK_S = 0.25
 _WORKING = ("running", "throttled")
+_STUCK = ("paused", "blocked", "failed")
+_STUCK_S = 30.0
 
 T = TypeVar("T")
 
@@ -56,27 +61,62 @@ class OwnCluster:
         look = partial(observe, state.coordinator, state.cluster_secret, local=True, by_leases=by_leases)
         return await _waiting(lambda: build(look()))
 
-    async def restore(self, names: list[str]) -> None:
-        """Starts them, and waits until all is as before, so that the next phase is not about this one."""
-        for name in names:
+    @asynccontextmanager
+    async def harmed(self, is_over: Callable[[], bool]) -> AsyncIterator[Callable[[str], Awaitable[str]]]:
+        """Gives what kills a process. Afterwards these are started again, and the cluster is waited for until it is
+        healthy, so that the next phase is not about this one; unless others were dead, or the bench `is_over`."""
+        all_ran, killed = all(member.pid for member in self.folder.running().members), list[str]()
+
+        async def kill(name: str) -> str:
+            killed.append(name)
             try:
-                await self.act("start", name)
-            except InvalidRequest as error:  # it was never killed: the phase was ended before
-                print(f"{name}: {error}", file=sys.stderr)
+                return await self.act("kill", name)
+            except InvalidRequest:  # it did not run
+                killed.remove(name)
+                raise
+
+        try:
+            yield kill
+        finally:
+            for name in killed:
+                try:
+                    await self.act("start", name)
+                except InvalidRequest as error:
+                    print(f"{name}: {error}", file=sys.stderr)
+            if killed and all_ran:
+                await self._wait_for_health(is_over)
+
+    async def _wait_for_health(self, is_over: Callable[[], bool]) -> None:
         deadline = time.monotonic() + _WHOLE_S
-        while (status := await self.status()).verdict != "HEALTHY":
+        while not is_over() and (status := await self.status()).verdict != "HEALTHY":
             if time.monotonic() > deadline:
                 print(f"not healthy after {_WHOLE_S:.0f} s: {status.summary}", file=sys.stderr)
                 return
             await asyncio.sleep(_TICK_S)
 
+    async def to_repair(self) -> str:
+        """The node to end for that. InvalidRequest where its share could not be made again, or not that alone."""
+        status = await self.status()
+        owners = [node for node in status.nodes if node.share and node.state != "out"]
+        code = ErasureCode.parse(status.code)
+        if down := [node.name for node in owners if node.state == "down"]:
+            raise InvalidRequest(
+                f"repair is measured of one node, but {down[0]} is down: objstore chaos start {down[0]}"
+            )
+        if len(owners) <= code.nodes_min:
+            raise InvalidRequest(
+                f"repair needs a node to take the shards of the one that is killed: EC {code} has them on "
+                f"{code.nodes_min}, and there are {len(owners)}. Start a cluster with more --nodes"
+            )
+        return [name for name in self.nodes() if name in {node.name for node in owners}][-1]
+
     async def repair_of(self, name: str) -> Look:
-        """To be called before the node is ended: how its repair goes."""
+        """To be called before the node is ended: how its repair goes. That raises Unavailable once it is stuck."""
         before = (await self.status()).receipts
-        idle_since = 0.0
+        idle_since, went_on_at = 0.0, inf
 
         async def look() -> Rebuilt:
-            nonlocal idle_since
+            nonlocal idle_since, went_on_at
             try:
                 status = await self.status(by_leases=True)  # handshakes with all would delay the GETs that are measured
             except ObjstoreError as error:
@@ -85,6 +125,10 @@ class OwnCluster:
                 (one for one in reversed(status.receipts) if one.kind == "repair" and one not in before), None
             )
             node, progress = status.node(name), status.repair
+            if progress is None or progress.state not in _STUCK or went_on_at == inf:
+                went_on_at = time.monotonic()
+            elif time.monotonic() - went_on_at > _STUCK_S:
+                raise Unavailable(f"repair is {progress.state}: {progress.reason}")
             if receipt is not None and status.is_whole:
                 seconds = (receipt.finished_ms - receipt.started_ms) / 1000
                 return Rebuilt("done", receipt.objects, receipt.bytes, seconds, "full redundancy", receipt.started_ms)

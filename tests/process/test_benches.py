@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import re
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,7 +13,24 @@ from types import ModuleType
 
 import pytest
 
-from bench import bulk, busy, choices, idle, neighbours, network, profile, repair, rivals, scale, signed, targets
+from bench import (
+    bulk,
+    busy,
+    choices,
+    idle,
+    neighbours,
+    network,
+    profile,
+    repair,
+    rivals,
+    scale,
+    servers,
+    signed,
+    targets,
+)
+from objstore.cli.benchcluster import OwnCluster
+from objstore.cli.main import main
+from objstore.local.launch import Options
 from tests.process.machine import own_network
 
 SHORT = ["--seconds", "1", "--rounds", "1"]
@@ -115,6 +134,40 @@ def test_the_other_benches_of_clusters_have_figures(
         pytest.skip("only root may look at other processes")
     assert bench.main([*words, "--json"]) == 0
     assert sum(one["value"] > 0 for one in json.loads(capsys.readouterr().out)["figures"]) >= 2
+
+
+@pytest.fixture
+def cluster() -> Iterator[OwnCluster]:
+    with servers.objstore(options=Options(nodes=4, code="2+1", port=0, out_after_s=3.0)) as server:
+        assert server.cluster is not None
+        yield server.cluster
+
+
+def _bench(cluster: OwnCluster, operation: str, *more: str) -> int:
+    load = ["--size", "128KiB", "--objects", "8", "--duration", "2s", "--warmup", "0", "--operations", operation]
+    return main(["bench", "run", str(cluster.folder.path), *load, *more])
+
+
+@pytest.mark.long
+def test_with_a_node_dead_before_no_health_is_waited_for_and_no_repair_measured(
+    cluster: OwnCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert _bench(cluster, "repair", "--kill", "n1@0") == 2 and "leave out --kill" in capsys.readouterr().err
+    asyncio.run(cluster.act("kill", "n1"))
+    assert _bench(cluster, "degraded", "--kill", "r1@1") == 0
+    out, err = capsys.readouterr()
+    assert "r1 killed" in out and "not healthy" not in err
+    assert _bench(cluster, "repair") == 2 and re.search("n1 is down|more --nodes", capsys.readouterr().err)
+
+
+@pytest.mark.long
+def test_a_repair_that_is_stuck_is_not_waited_for(
+    cluster: OwnCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("objstore.cli.benchcluster._STUCK_S", 1.0)
+    monkeypatch.setattr("objstore.cli.benchcluster._WHOLE_S", 0.0)
+    assert main(["repair", "pause", "--data", str(cluster.folder.path)]) == 0
+    assert _bench(cluster, "repair") != 0 and "repair is paused" in capsys.readouterr().err
 
 
 def test_a_rival_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 from urllib.parse import quote, urlsplit
@@ -24,7 +24,7 @@ from botocore.config import Config
 from gateway.s3.bodies import parse_create_bucket
 from objstore.bench.exchanges import PART_BYTES
 from objstore.bench.model import OPERATIONS, TICK_S, Endpoint, Measured, Phase, Tick
-from objstore.bench.processes import Workers, with_children
+from objstore.bench.processes import Broken, Workers, with_children
 from objstore.bench.rebuild import Rebuilt, _Seen, measure_repair
 from objstore.bench.report import notes
 from objstore.bench.session import Ended, Happening, Session
@@ -72,7 +72,7 @@ def test_every_operation_is_measured_and_nothing_is_left(engine: MemoryEngine, u
         async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
             for name in (one for one in OPERATIONS if one not in ("multipart", "degraded", "repair")):
                 phase = msgspec.structs.replace(PHASE, operation=name)
-                happenings = [Happening(0.1, happen)] if name == "get" else []
+                happenings = [Happening(0.1, happen, "happen")] if name == "get" else []
                 found.append(await session.measure(phase, lambda *_: None, happenings))
         return found
 
@@ -228,6 +228,43 @@ def test_a_phase_that_is_broken_off_leaves_no_load_behind(engine: MemoryEngine, 
     assert buckets(url) == [] and engine.stored == {}
 
 
+def test_what_was_begun_in_a_phase_is_marked_and_so_is_what_came_too_late(url: str) -> None:
+    async def run() -> Measured:
+        async with Workers(1) as workers, Session(endpoint(url), workers, 1) as session:
+            both = asyncio.Barrier(2)
+
+            async def slow() -> str:
+                await both.wait()
+                session.end_phase()
+                await asyncio.sleep(1.0)
+                return "done"
+
+            happenings = [Happening(at_s, slow, "kill n1") for at_s in (0.1, 0.1, 50.0)]
+            return await session.measure(Phase("put", 10, 1, 60.0, 0.0), lambda *_: None, happenings)
+
+    assert [mark.text for mark in asyncio.run(run()).marks] == ["done", "done", "the phase ended before: kill n1"]
+
+
+@pytest.mark.parametrize("is_at_work", [True, False])
+def test_a_process_of_the_load_that_dies_is_named_and_nothing_is_left(is_at_work: bool, url: str) -> None:
+    async def run() -> None:
+        async with Workers(2) as workers, Session(endpoint(url), workers, 2) as session:
+            victim = workers._processes[1]
+
+            def kill(*_: object) -> None:
+                with suppress(ProcessLookupError):
+                    victim.kill()
+
+            if not is_at_work:
+                kill()
+                await victim.wait()
+            await session.measure(Phase("put", 10, 2, 60.0, 0.0), kill)
+
+    with pytest.raises(Broken, match="has ended"):
+        asyncio.run(run())
+    assert buckets(url) == []
+
+
 def test_operations_at_a_rate_begin_when_they_are_due(url: str) -> None:
     async def run() -> Measured:
         phase = msgspec.structs.replace(PHASE, operation="head", rate=40.0, seconds=1.0)
@@ -343,6 +380,8 @@ def test_the_command(url: str, tmp_path, capsys: pytest.CaptureFixture[str]) -> 
         (["run", "a:hush@127.0.0.1:1"], "ACCESS_KEY:SECRET@"),
         (["run", "http://a:hush[@127.0.0.1:1"], "percent-encoded"),
         (["run", "http://a:hush@127.0.0.1:9o"], "HOST:PORT"),
+        (["run", "http://a:hush@a..b:1"], "HOST:PORT"),
+        (["run", "http://a:hush@127.0.0.1:1/mine"], "a bucket of its own"),
         (["run", "http://a:b@127.0.0.1:1", "--picture", "x.gif"], ".svg"),
         (["run", "http://a:b@127.0.0.1:1", "--server", "^no such server$"], "no process"),
         (["run", "http://a:b@127.0.0.1:1", "--output", "nowhere/x.json"], "cannot be written"),

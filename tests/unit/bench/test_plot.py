@@ -15,11 +15,16 @@ def test_a_curve_has_an_axis_that_fits_and_marks_where_they_belong() -> None:
     assert axis.index("▲") == lines[HEIGHT + 2].index("n3 killed")
     assert max(map(len, lines)) <= WIDTH + 12
     top, bottom = lines[1], lines[HEIGHT]
-    assert float(top.split()[0].replace(",", "")) >= 1000
+    assert (top.split()[0], bottom.split()[0]) == ("1,000", "0")
     middle = len(axis.partition("└")[0]) + 1 + WIDTH // 2
     assert "".join(line[:middle].split("┤")[1].strip() for line in lines[1:3])  # high before the mark
     assert not top[middle + 2 :].strip() and bottom[middle + 2 :].strip()  # low after it
     assert not bottom[:middle].split("┤")[1].strip()
+
+
+def test_small_figures_have_labels_that_differ() -> None:
+    lines = draw([(0.5, 0.2), (1.5, 1.1)], [], unit="op/s", end_s=2.0)
+    assert [line.split()[0] for line in lines[1 : HEIGHT + 1]] == ["1", "0.8", "0.6", "0.4", "0.2", "0"]
 
 
 def test_what_has_no_curve_is_not_drawn() -> None:

@@ -74,8 +74,16 @@ def test_a_round_that_was_ended_early_has_no_ratio() -> None:
 
 
 def test_lists_are_compared_by_their_keys() -> None:
-    _, row, pages, *_ = compared([measured(400, keys=100_000)], [measured(100, keys=100_000)])
+    _, row, pages, doubt, *_ = compared([measured(400, keys=100_000)], [measured(100, keys=100_000)])
     assert row.split()[4:7] == ["10,000", "10,000", "1.00"] and pages.endswith("a page had 250 in A, 1,000 in B")
+    assert "by requests A/B is 4.00" in doubt
+    assert "by requests" not in "".join(compared([measured(400, keys=400_000)], [measured(100, keys=99_000)]))
+
+
+def test_at_a_given_rate_latencies_are_compared_and_not_how_many_happened_to_be_due() -> None:
+    phase = msgspec.structs.replace(PHASE, rate=10.0)
+    _, row, said, *_ = compared([measured(80, phase=phase)], [measured(120, phase=phase, latency=Quantiles(3.0))])
+    assert row.split()[4:7] == ["8", "12", "3.00"] and "median latency" in said
 
 
 def test_a_comparison_says_what_the_load_took_and_why_figures_may_mislead() -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 
+import msgspec
 import pytest
 
 from objstore.bench import worker
 from objstore.bench.content import Content
 from objstore.bench.model import Done, Endpoint, Job, Phase, Tick
 from objstore.bench.steps import Steps, key_of
+from objstore.model.limits import MIB
 from tests.unit.bench.test_connection import serving, waiting
 
 SEED, SIZE = 7, 100
@@ -56,6 +58,36 @@ def test_all_answers_are_counted_once(folded: int, ticks: list[Tick], monkeypatc
     assert (done.ops, done.bytes, done.verified) == (11, 11 * SIZE, 11)
     assert sum(count for _, count in done.counts) == sum(count for _, count in done.first_counts) == 11
     assert (ticks[0].ops, ticks[0].bytes) == (4, 4 * SIZE) and sum(tick.ops for tick in ticks) == 11
+
+
+def test_bytes_of_a_large_object_are_in_the_ticks_in_which_they_move(ticks: list[Tick]) -> None:
+    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(4096)
+        running.end_early()
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % (4 * MIB))
+        for told in range(4):
+            for _ in range(1000):
+                if sum(tick.bytes for tick in ticks) < told * MIB:
+                    await asyncio.sleep(0.01)
+            writer.write(bytes(MIB))
+        await writer.drain()
+
+    async def run() -> Done:
+        nonlocal running
+        async with serving(talk) as (host, port):
+            at, phase = Endpoint("x", host, port, "key", "secret"), Phase("get", 4 * MIB, 1, 60.0, 0.0)
+            running = worker.Load(Job(at, "b", "", phase, SEED, 0, 1, [1], 0, time.monotonic()))
+            return await waiting(running.run)
+
+    running: worker.Load
+    done = asyncio.run(run())
+    assert done.bytes == sum(tick.bytes for tick in ticks) == 4 * MIB and max(tick.bytes for tick in ticks) < 2 * MIB
+
+
+def test_who_gets_no_connection_says_why() -> None:
+    job = Job(Endpoint("x", "127.0.0.1", 1, "key", "secret"), "b", "", Phase("get", 1, 1, 0.3, 0.0), SEED, 0, 1, [1])
+    done = worker.Load(msgspec.structs.replace(job, begin_s=time.monotonic() + 0.5)).run()
+    assert list(done.errors) == ["no connection (Connection refused)"]
 
 
 def test_ticks_bear_the_times_at_which_they_were_due(ticks: list[Tick], monkeypatch: pytest.MonkeyPatch) -> None:
