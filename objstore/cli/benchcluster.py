@@ -63,9 +63,16 @@ class OwnCluster:
 
     @asynccontextmanager
     async def harmed(self, is_over: Callable[[], bool]) -> AsyncIterator[Callable[[str], Awaitable[str]]]:
-        """Gives what kills a process. Afterwards these are started again, and the cluster is waited for until it is
-        healthy, so that the next phase is not about this one; unless others were dead, or the bench `is_over`."""
-        all_ran, killed = all(member.pid for member in self.folder.running().members), list[str]()
+        """Gives what kills a process. Afterwards these are started again and the cluster is waited for, so that the
+        next phase is not about this one; unless the bench `is_over`."""
+        dead, killed = [member for member in self.folder.running().members if not member.pid], list[str]()
+
+        def has_settled(status: Status) -> bool:
+            if not dead:
+                return status.verdict == "HEALTHY"
+            are_back = all(node.state == "up" and node.share for node in status.nodes if node.name in killed)
+            is_idle = status.repair is None or status.repair.state not in _WORKING
+            return are_back and is_idle and (status.is_whole or any(member.role == "node" for member in dead))
 
         async def kill(name: str) -> str:
             killed.append(name)
@@ -83,12 +90,12 @@ class OwnCluster:
                     await self.act("start", name)
                 except InvalidRequest as error:
                     print(f"{name}: {error}", file=sys.stderr)
-            if killed and all_ran:
-                await self._wait_for_health(is_over)
+            if killed:
+                await self._wait(has_settled, is_over)
 
-    async def _wait_for_health(self, is_over: Callable[[], bool]) -> None:
+    async def _wait(self, has_settled: Callable[[Status], bool], is_over: Callable[[], bool]) -> None:
         deadline = time.monotonic() + _WHOLE_S
-        while not is_over() and (status := await self.status()).verdict != "HEALTHY":
+        while not is_over() and not has_settled(status := await self.status()):
             if time.monotonic() > deadline:
                 print(f"not healthy after {_WHOLE_S:.0f} s: {status.summary}", file=sys.stderr)
                 return
@@ -129,7 +136,7 @@ class OwnCluster:
                 went_on_at = time.monotonic()
             elif time.monotonic() - went_on_at > _STUCK_S:
                 raise Unavailable(f"repair is {progress.state}: {progress.reason}")
-            if receipt is not None and status.is_whole:
+            if receipt is not None and status.is_whole and (node is None or node.state in ("down", "out")):
                 seconds = (receipt.finished_ms - receipt.started_ms) / 1000
                 return Rebuilt("done", receipt.objects, receipt.bytes, seconds, "full redundancy", receipt.started_ms)
             if progress is not None and progress.state in _WORKING and progress.kind == "repair":

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 FEW: Final = 3
-WAIT_S: Final = 0.008  # for the end of one under way, times their number: so they are few however long they take
+WAIT_S: Final = 0.008  # for the end of one under way
 
 Wish = TypeVar("Wish")
 Answer = TypeVar("Answer")
@@ -60,7 +60,7 @@ class _Kind(Generic[Wish, Answer]):
 
     async def join(self, wish: Wish, work: Work[Wish, Answer]) -> Answer:
         loop = asyncio.get_running_loop()
-        group = self._next = self._next or _Group(work, loop.call_later(WAIT_S * self.under_way, self._begin))
+        group = self._next = self._next or _Group(work, loop.call_later(WAIT_S, self._begin))
         answer: asyncio.Future[Answer] = loop.create_future()
         group.members[answer] = wish
         try:

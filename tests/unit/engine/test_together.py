@@ -68,14 +68,14 @@ def test_a_few_go_alone_and_so_do_other_kinds_but_more_go_together_when_one_ends
     run(main, 1)
 
 
-def test_behind_work_that_hangs_each_waits_little_and_little_is_under_way() -> None:
+def test_behind_work_that_hangs_each_waits_little_and_still_many_go_together() -> None:
     async def main() -> None:
         work, now, came = Work(100 * WAIT_S), asyncio.get_running_loop().time, {}
         for wish in range(1000):
             came[work.ask(wish)] = now()
             await asyncio.sleep(WAIT_S / 5)
-            assert work.under_way <= 15
-        assert all([0 <= (await task)[1] - at <= 15 * WAIT_S for task, at in came.items()])
+        assert all([0 <= (await task)[1] - at < 1.01 * WAIT_S for task, at in came.items()])
+        assert len(work.begun) < len(came) / 4
 
     run(main, 1)
 
