@@ -24,7 +24,6 @@ What an unfinished PUT has stored is given up by the register's `ids_floor` (obj
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import lru_cache
 from itertools import accumulate
 
 import msgspec
@@ -51,7 +50,7 @@ from objstore.register.change import Outcome, body_of
 
 NULL = "null"  # the version id of what was written without versioning
 LARGE_BYTES_MIN = 16 * limits.KIB  # of a register: some 350 parts, or 100 versions
-LARGE_STATES_MAX = 8  # one of 10,000 parts takes 3 MB; none is larger than KEY_STATE_BYTES_MAX before it is decoded
+LARGE_BYTES_MAX = 8 * limits.MIB  # of all that are kept decoded, which takes some seven times as much
 _NOTHING = KeyState()
 _CHECKSUM = "x-amz-checksum-"
 _CHECKSUM_TYPE = "x-amz-checksum-type"
@@ -65,12 +64,27 @@ def state_of(body: bytes) -> KeyState:
 def state_in(value: Value) -> KeyState:
     """For readers, who share it: nothing in it may change. An object of many parts is fetched in as many ranges, and to
     decode 10,000 takes longer than to send 8 MiB; so the last large ones are kept."""
-    return _large_state(value.state) if len(value.state) >= LARGE_BYTES_MIN else state_of(body_of(value))
+    return _large_states.get(value.state) if len(value.state) >= LARGE_BYTES_MIN else state_of(body_of(value))
 
 
-@lru_cache(maxsize=LARGE_STATES_MAX)
-def _large_state(register: bytes) -> KeyState:
-    return state_of(register_of(register).body)
+class _LargeStates:
+    def __init__(self) -> None:
+        self._kept: dict[bytes, KeyState] = {}  # by register; used last, last
+        self._bytes = 0
+
+    def get(self, register: bytes) -> KeyState:
+        state = self._kept.pop(register, None)
+        if state is None:
+            state = state_of(register_of(register).body)
+            self._bytes += len(register)
+        self._kept[register] = state
+        while self._bytes > LARGE_BYTES_MAX:
+            del self._kept[oldest := next(iter(self._kept))]
+            self._bytes -= len(oldest)
+        return state
+
+
+_large_states = _LargeStates()
 
 
 def settled_state(body: bytes) -> KeyState:

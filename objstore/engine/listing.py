@@ -31,6 +31,7 @@ DISPUTED_MAX = 4  # names of a page that are read each; for more the other repli
 READS_AT_ONCE = 64  # disputed names read at the same time
 LOST_PAUSE_S = 0.1  # before another look for a majority
 PAGE_MIN = 16  # names asked of one partition at least
+GROWN_MAX = 4096  # names asked of all partitions together, where far fewer were expected
 MANY = 300  # names: to merge and show so many holds up others
 FEW = 8  # a partition of which less than this part of a page is left is read with those of which nothing is
 
@@ -139,10 +140,11 @@ class BucketScan(RowScan):
 
     async def _fill(self) -> None:
         """Read the next page of each that is dry or soon will be; a short one when little more is expected, but of few
-        lengths: nodes keep pages by what was asked (INV-35)."""
+        lengths: nodes keep pages by what was asked (INV-35). They grow with what was given beyond that, as to a list
+        that passes delete markers."""
         deadline = asyncio.get_running_loop().time() + limits.OPERATION_TIMEOUT_S
         missing = self._expect - self._given
-        wanted = min(self._expect, 1 << missing.bit_length()) if missing > 0 else self._expect
+        wanted = min(self._expect, 1 << missing.bit_length()) if missing > 0 else self._grown(-missing)
         limit = _page_size(wanted, self._shards) + self._tombstones // self._shards
         what = self._range._replace(limit=min(limit, limits.SCAN_RECORDS_MAX))
         parts = [part for part in self._parts if part.is_low(what.limit_of(part.partition))]
@@ -161,6 +163,9 @@ class BucketScan(RowScan):
                     self._tombstones += page.listings[:-1].count(b"")
         if others:
             await asyncio.gather(*(part.compare(what.limit_of(part.partition), deadline) for part in others))
+
+    def _grown(self, beyond: int) -> int:
+        return max(self._expect, min(2 << beyond.bit_length(), GROWN_MAX))
 
 
 def _page_size(expect: int, shards: int) -> int:

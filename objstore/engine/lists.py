@@ -167,7 +167,7 @@ async def _page(scan: Scan, limit: int, rollup: Rollup) -> ObjectPage:
                 shown.names.extend(some.names)
                 shown.listings.extend(some.listings)
             elif is_hidden(listings[at]):
-                at += 1
+                (names, listings), at = _unhidden(Rows(names[at:], listings[at:])), 0
             elif room:
                 prefixes.append(common)
                 at = bisect_left(names, behind := after_prefix(common), at)

@@ -9,6 +9,8 @@ import pytest
 
 from objstore.engine.buckets import ended_in, living, nobody, without_ended
 from objstore.engine.keystate import (
+    LARGE_BYTES_MAX,
+    LARGE_BYTES_MIN,
     amended,
     attempt_of,
     beside,
@@ -283,3 +285,7 @@ def test_readers_share_a_large_state_and_never_get_that_of_another_value() -> No
     (one, first), (other, second), (small, third) = of("a", 1000), of("b", 1000), of("a", 2)
     assert [state_in(value) for value in (first, second, third, first, ABSENT)] == [one, other, small, one, KeyState()]
     assert state_in(first) is state_in(first) and state_in(third) is not state_in(third)
+    many = [of(str(number), 400)[1] for number in range(LARGE_BYTES_MAX // LARGE_BYTES_MIN + 1)]
+    states = list(map(state_in, many))
+    assert all(state_in(value) is state for value, state in zip(many[-100:], states[-100:], strict=True))
+    assert state_in(many[0]) is not states[0]

@@ -103,6 +103,24 @@ def test_a_partition_with_several_shards_of_the_bucket_is_not_asked_again_and_ag
     run(main, 4)
 
 
+@pytest.mark.parametrize("delimiter", ["", "/"])
+def test_a_short_list_passes_many_delete_markers_in_few_rounds(delimiter: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    rounds = Mock(wraps=agreed_pages)
+
+    async def main() -> None:
+        async with SimCluster(4, nodes=6) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b", versioning="Enabled")
+            await asyncio.gather(*[engine.delete_object("b", f"gone/{number}") for number in range(400)])
+            await engine.put_object("b", "there", body(b""), 0, {})
+            monkeypatch.setattr(listing, "PAGE_MIN", 2)
+            monkeypatch.setattr(listing, "agreed_pages", rounds)
+            page = await engine.list_objects("b", delimiter=delimiter, limit=2)
+            assert (page.keys, page.prefixes) == (["there"], []) and 2 < rounds.call_count < 15
+
+    run(main, 4)
+
+
 def test_a_prefix_or_a_marker_may_be_longer_than_any_name() -> None:
     """Nodes refuse such bounds, and a list took that for their failure."""
 
