@@ -23,7 +23,7 @@ from typing import NamedTuple
 from xml.etree.ElementTree import Element, fromstring
 
 from bench import rivals
-from bench.figures import number
+from bench.figures import as_command, number
 from bench.rivals import Row
 from bench.servers import Server
 from objstore.bench.processes import Meter
@@ -154,4 +154,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -8,12 +8,12 @@ The CPU in brackets has that of these PUTs in it.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
 from bench import rivals
+from bench.figures import as_command
 from bench.rivals import OURS, Rounds, Row
 from bench.servers import Server, checked, quiet, sessions
 from objstore.bench.model import Measured, Phase
@@ -64,4 +64,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

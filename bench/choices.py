@@ -14,13 +14,12 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from bench.figures import Figure, show
+from bench.figures import Figure, above_0, as_command, several, show
 from bench.servers import WITHOUT_CACHE, Server, cpu_us, in_turn, objstore, sessions
 from objstore.bench.model import Measured, Phase
 from objstore.bench.report import size_text
@@ -109,23 +108,31 @@ def main(words: Sequence[str] | None = None) -> int:
         ("cell", "size of cells", "64MiB"),
     ):
         part = parts.add_parser(name, help=help_)
-        part.add_argument("--size", default=sizes, metavar="LIST", help=f"of objects (default: {sizes})")
+        part.add_argument(
+            "--size", type=several(parse_size), default=sizes, metavar="LIST", help=f"of objects (default: {sizes})"
+        )
         part.add_argument("--seconds", type=float, default=4.0, help="of each phase (default: 4)")
-        part.add_argument("--rounds", type=int, default=3, help="of each (default: 3)")
+        part.add_argument("--rounds", type=above_0(int), default=3, help="of each (default: 3)")
         part.add_argument("--concurrency", type=int, default=16 if name == "inline" else 4)
         part.add_argument("--nodes", type=int, default=8)
         part.add_argument("--ec", default="4+2", metavar="K+M")
         part.add_argument("--json", action="store_true", help="as JSON")
         if name == "cell":
-            part.add_argument("--cell", default="64KiB,1MiB", metavar="LIST", help="beside the default")
+            part.add_argument(
+                "--cell",
+                type=several(above_0(parse_size)),
+                default="64KiB,1MiB",
+                metavar="LIST",
+                help="beside the default",
+            )
     arguments = found.parse_args(words)
-    sizes_ = [parse_size(text) for text in arguments.size.split(",")]
+    sizes_ = arguments.size
     if arguments.what == "inline":
         if max(sizes_) >= limits.CELL_SIZE:
             raise SystemExit(f"objects of {limits.CELL_SIZE} bytes and more are never kept in registers")
         title, choices = "small objects in registers, beside fragments", inline_choices()
     else:
-        choices = cell_choices([parse_size(text) for text in arguments.cell.split(",")])
+        choices = cell_choices(arguments.cell)
         title = "large objects in cells of other sizes, beside the default"
     figures = measure(arguments, choices, sizes_)
     show(f"{title}; {arguments.nodes} nodes, {arguments.ec}", figures, as_json=arguments.json)
@@ -133,4 +140,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

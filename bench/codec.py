@@ -5,13 +5,12 @@ Rates count data bytes (k cells a call), on one core, with warm tables; `rebuild
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Sequence
 from functools import partial
 from random import Random
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, above_0, as_command, parser, show
 from objstore.bench import limits
 from objstore.codec.erasure import available, get_codec
 from objstore.config.kinds import parse_size
@@ -40,12 +39,12 @@ def measure(code: ErasureCode, cell_size: int, seconds: float) -> list[Figure]:
 def main(words: Sequence[str] | None = None) -> int:
     found = parser(__doc__)
     found.add_argument("--ec", default="4+2", metavar="K+M")
-    found.add_argument("--cell", default="256KiB", metavar="SIZE")
+    found.add_argument("--cell", type=above_0(parse_size), default="256KiB", metavar="SIZE")
     arguments = found.parse_args(words)
-    code, cell = ErasureCode.parse(arguments.ec), parse_size(arguments.cell)
+    code, cell = ErasureCode.parse(arguments.ec), arguments.cell
     show(f"{code}, cells of {cell:,} bytes", measure(code, cell, arguments.seconds), as_json=arguments.json)
     return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -9,7 +9,7 @@ the bytes of a batch and synced; the node syncs its journal, and once a second i
 from __future__ import annotations
 
 import asyncio
-import sys
+import os
 import tempfile
 import time
 from collections.abc import Sequence
@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import uvloop
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, above_0, as_command, parser, several, show
 from objstore.adapters.clock import SystemClock
 from objstore.adapters.disk import LocalDisk
 from objstore.adapters.kv import LmdbKV
@@ -118,18 +118,22 @@ def measure(
 
 def main(words: Sequence[str] | None = None) -> int:
     found = parser(__doc__, seconds=1.5)
-    found.add_argument("--batch", default="1,4,16,64", metavar="LIST", help="changes that wait at any time")
-    found.add_argument("--window", default="0", metavar="LIST", help="milliseconds, such as 0,1,2,5")
-    found.add_argument("--size", default="4KiB", metavar="SIZE", help="inline bytes of a change")
+    found.add_argument(
+        "--batch", type=several(above_0(int)), default="1,4,16,64", metavar="LIST", help="changes that wait at any time"
+    )
+    found.add_argument(
+        "--window", type=several(int), default="0", metavar="LIST", help="whole milliseconds, such as 0,1,2,5"
+    )
+    found.add_argument("--size", type=parse_size, default="4KiB", metavar="SIZE", help="inline bytes of a change")
     found.add_argument("--folder", metavar="DIR", help="on the disk to be measured (default: that for temporary files)")
     arguments = found.parse_args(words)
-    batches = [int(text) for text in arguments.batch.split(",")]
-    windows = [float(text) for text in arguments.window.split(",")]
-    size = parse_size(arguments.size)
+    if arguments.folder and not os.path.isdir(arguments.folder):
+        found.error(f"--folder: {arguments.folder} is no folder")
+    batches, windows, size = arguments.batch, arguments.window, arguments.size
     figures = measure(batches, windows, size, arguments.seconds, arguments.folder)
     show(f"group commit of changes with {size:,} bytes", figures, as_json=arguments.json)
     return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -8,11 +8,16 @@ from __future__ import annotations
 
 import argparse
 import json
+import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
+from typing import NoReturn, TypeVar
 
 from objstore.bench.report import aligned
+from objstore.model.errors import ObjstoreError
+
+Number = TypeVar("Number", int, float)
 
 
 @dataclass(frozen=True)
@@ -32,9 +37,42 @@ def parser(about: str | None, *, seconds: float = 0.5) -> argparse.ArgumentParse
     """With the flags that every bench has. `about`: its docstring."""
     first, _, rest = (about or "").partition("\n\n")
     found = argparse.ArgumentParser(description=first, epilog=rest)
-    found.add_argument("--seconds", type=float, default=seconds, help=f"for each figure (default: {seconds:g})")
+    found.add_argument(
+        "--seconds", type=above_0(float), default=seconds, help=f"for each figure (default: {seconds:g})"
+    )
     found.add_argument("--json", action="store_true", help="as JSON")
     return found
+
+
+def above_0(parse: Callable[[str], Number]) -> Callable[[str], Number]:
+    """A `type` of argparse."""
+
+    def positive(text: str) -> Number:
+        if not (found := parse(text)) > 0:
+            raise argparse.ArgumentTypeError(f"{text} is not above 0")
+        return found
+
+    return positive
+
+
+def several(parse: Callable[[str], Number]) -> Callable[[str], list[Number]]:
+    """A `type` of argparse: with commas between them."""
+
+    def numbers(text: str) -> list[Number]:
+        return list(map(parse, text.split(",")))
+
+    return numbers
+
+
+def as_command(main: Callable[[], int]) -> NoReturn:
+    """SIGTERM ends it as Ctrl-C does: what it has written may be tens of GB, and is removed."""
+    signal.signal(signal.SIGTERM, lambda *_: signal.default_int_handler(signal.SIGINT, None))
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(130)
+    except ObjstoreError as error:
+        sys.exit(f"error: {error}")
 
 
 def show(title: str, figures: Sequence[Figure], *, as_json: bool) -> None:

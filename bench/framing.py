@@ -7,11 +7,10 @@ bytes are that have just come. No socket is involved.
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Sequence
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, as_command, parser, show
 from objstore.bench import limits
 from objstore.model.limits import CELL_SIZE, FRAME_BYTES_MAX, RPC_PAYLOAD_BYTES_MAX
 from objstore.wire.frames import FrameReader, encode_frame
@@ -63,4 +62,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

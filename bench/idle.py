@@ -10,14 +10,14 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, as_command, parser, show
 from objstore.bench.processes import usage, with_children
-from objstore.local.launch import Options
-from objstore.testing.cluster import LocalCluster
+from objstore.local.folder import Folder
 
 SETTLES_S = 5.0
 STARTS = 7
@@ -46,21 +46,30 @@ def bare_bytes() -> int:
     return found
 
 
+@contextmanager
+def _up(nodes: int, code: str) -> Iterator[Folder]:
+    """By the command: its own process stays, and counts."""
+    with TemporaryDirectory(prefix="objstore-bench-") as path:
+        command = [sys.executable, "-m", "objstore"]
+        shape = ["--nodes", str(nodes), "--ec", code, "--port", "0"]
+        if subprocess.run(
+            [*command, "up", "--data", path, *shape, "--detach"], stdout=subprocess.DEVNULL, check=False
+        ).returncode:
+            raise SystemExit("the cluster does not start")
+        try:
+            yield Folder(path)
+        finally:
+            subprocess.run([*command, "down", "--data", path], capture_output=True, check=True)
+
+
 def measure(seconds: float, nodes: int, code: str) -> list[Figure]:
-    usual = Options()
-    with LocalCluster(
-        nodes=nodes, ec=code, repairers=2, heartbeat=usual.heartbeat_s, down_after=usual.down_after_s,
-        out_after=usual.out_after_s,
-    ) as cluster:  # fmt: skip
-        cluster.wait_healthy(60)
+    with _up(nodes, code) as folder:
         time.sleep(SETTLES_S)
-        names = [*cluster.node_names, "g1", "r1", "r2", "c1"]
-        pids = with_children(cluster.member(name).pid for name in names)  # the workers of a gateway are its children
+        pids = with_children([folder.running().pid])
         before, began = usage(pids), time.perf_counter()
         time.sleep(seconds)
         after, passed = usage(pids), time.perf_counter() - began
-        environment = {**os.environ, **cluster.env}
-        status = start_ms(["-m", "objstore", "status"], environment)
+        status = start_ms(["-m", "objstore", "status", "--data", str(folder.path)], dict(os.environ))
     nothing = start_ms(["-c", "pass"], dict(os.environ))
     memory = bare_bytes() * len(pids) / MIB
     return [
@@ -81,4 +90,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -5,12 +5,11 @@ Pages of 1,000 keys from a majority of three acceptors, which agree; and from al
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Sequence
 from functools import partial
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, above_0, as_command, parser, show
 from objstore.bench import limits
 from objstore.model.clock import Ballot
 from objstore.model.ids import NodeId
@@ -43,7 +42,7 @@ def measure(seconds: float, keys: int = 1000) -> list[Figure]:
 
 def main(words: Sequence[str] | None = None) -> int:
     found = parser(__doc__)
-    found.add_argument("--keys", type=int, default=1000, help="in a page")
+    found.add_argument("--keys", type=above_0(int), default=1000, help="in a page")
     arguments = found.parse_args(words)
     figures = measure(arguments.seconds, arguments.keys)
     show(f"merge of pages of {arguments.keys:,} keys, one core", figures, as_json=arguments.json)
@@ -51,4 +50,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -9,7 +9,6 @@ What the load itself got done is shown too: a server that does less of it has mo
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from statistics import median
@@ -17,7 +16,7 @@ from statistics import median
 from msgspec.structs import replace
 
 from bench import rivals
-from bench.figures import number
+from bench.figures import as_command, number
 from bench.rivals import OURS, Rounds, Row
 from bench.servers import Server, checked, per_s, quiet, sessions
 from objstore.bench.model import WRITES, Measured, Phase
@@ -79,4 +78,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

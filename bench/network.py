@@ -15,14 +15,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, as_command, parser, show
 from bench.namespaces import ACCESS_KEY, CLIENT, GATEWAY_PORT, SECRET_KEY, NetCluster, Network, NoNamespaces
 from bench.servers import WITHOUT_CACHE, Server, checked, quiet, sessions
 from objstore.bench.model import WRITES, Endpoint, Phase
@@ -187,4 +186,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-import sys
 import time
 from collections.abc import Sequence
 from functools import partial
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, above_0, as_command, parser, several, show
 from objstore.bench import limits
-from objstore.model.cluster import ClusterMap, ErasureCode, Node, View
+from objstore.model.cluster import ClusterMap, ErasureCode, Layout, Node, View
 from objstore.model.ids import NodeId
 from objstore.model.limits import PARTITION_BITS
 from objstore.placement.layout import compute_layout
@@ -42,9 +41,11 @@ def measure(seconds: float, counts: Sequence[int], code: ErasureCode, bits: int 
 
         rate = limits.rate(owners, 1, seconds, time.thread_time)
         found.append(Figure(f"owners of a blob, {count} nodes", rate, "lookups/s", "MD5 of its id", md5))
-        smaller = compute_layout(members[:-1], code, bits)
+        earlier: dict[str, Layout | None] = {"new": None}
+        if count > code.nodes_min:
+            earlier["one node more"] = compute_layout(members[:-1], code, bits)
         entries = (1 << bits) * (code.shards + code.replicas)
-        for what, previous in (("new", None), ("one node more", smaller)):
+        for what, previous in earlier.items():
             call = partial(compute_layout, members, code, bits, previous)
             rate = limits.rate(call, 1, seconds, time.thread_time)
             name, limit = f"layout, {count} nodes, {what}", table / (entries * 2)
@@ -54,14 +55,14 @@ def measure(seconds: float, counts: Sequence[int], code: ErasureCode, bits: int 
 
 def main(words: Sequence[str] | None = None) -> int:
     found = parser(__doc__)
-    found.add_argument("--nodes", default="8,64", metavar="LIST")
+    found.add_argument("--nodes", type=several(above_0(int)), default="8,64", metavar="LIST")
     found.add_argument("--ec", default="4+2", metavar="K+M")
     arguments = found.parse_args(words)
-    counts = [int(text) for text in arguments.nodes.split(",")]
+    counts = arguments.nodes
     code = ErasureCode.parse(arguments.ec)
     show(f"placement, {code}, one core", measure(arguments.seconds, counts, code), as_json=arguments.json)
     return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -14,7 +14,6 @@ import asyncio
 import re
 import shutil
 import subprocess
-import sys
 import sysconfig
 import tempfile
 from collections import Counter
@@ -22,7 +21,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, as_command, parser, show
 from bench.servers import WITHOUT_CACHE, Server, checked, in_turn, objstore, quiet, sessions
 from objstore.bench.model import OPERATIONS, WRITES, Phase
 from objstore.bench.processes import usage, with_children
@@ -136,4 +135,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -6,12 +6,11 @@ for two round trips, so the limit is half of what the loopback can do.
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, as_command, parser, show
 from objstore.bench import limits
 from objstore.model.clock import ZERO, Ballot
 from objstore.model.ids import NodeId
@@ -95,4 +94,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 
-from bench.figures import Figure, show
+from bench.figures import Figure, above_0, as_command, show
 from objstore.admin import text
 from objstore.admin.status import Status
 from objstore.bench import limits
@@ -32,6 +32,7 @@ from objstore.bench.processes import usage
 from objstore.codec.erasure import available, get_codec
 from objstore.config.kinds import parse_size
 from objstore.model.cluster import ErasureCode
+from objstore.model.limits import INLINE_SIZE_MAX
 from objstore.model.survey import Receipt
 from objstore.testing.cluster import LocalCluster
 
@@ -115,7 +116,7 @@ class Reader:
 def beside_clients(arguments: argparse.Namespace) -> int:
     """What clients notice."""
     with LocalCluster(nodes=arguments.nodes, ec=arguments.ec, down_after=1.0, out_after=2.0) as cluster:
-        fill(cluster, parse_size(arguments.size), parse_size(arguments.total))
+        fill(cluster, arguments.size, arguments.total)
         reader = Reader(cluster, arguments.clients)
         with reader.running():
             cluster.wait_healthy(60)
@@ -162,8 +163,8 @@ def order_budget(cluster: LocalCluster, budget: str) -> None:
 
 def alone(arguments: argparse.Namespace) -> int:
     code = ErasureCode.parse(arguments.ec)
-    size, total = parse_size(arguments.size), parse_size(arguments.total)
-    codec = codec_rate(code, min(arguments.kill, code.m))
+    size, total = arguments.size, arguments.total
+    codec = codec_rate(code, 1)
     with LocalCluster(nodes=arguments.nodes, ec=arguments.ec, down_after=1.0, out_after=2.0) as cluster:
         count = fill(cluster, size, total)
         cluster.wait_healthy(60)
@@ -184,7 +185,6 @@ def alone(arguments: argparse.Namespace) -> int:
     idle = resting * took  # what these processes use anyway: heartbeats, the survey, reading back
     cpu = sum(used.values()) - idle
     seconds = (receipt.finished_ms - receipt.started_ms) / 1000
-    read = receipt.bytes * code.k / arguments.kill
     nodes = sum(used.values()) - used["r1"] - used["c1"]
     figures = [
         Figure("rebuilt", receipt.bytes / MIB / seconds, "MiB/s"),
@@ -192,8 +192,10 @@ def alone(arguments: argparse.Namespace) -> int:
         Figure("  repairer", used["r1"], "s"),
         Figure("  nodes", nodes, "s"),
         Figure("rebuilt per CPU s", receipt.bytes / MIB / cpu, "MiB"),
-        Figure("read per CPU s", read / MIB / cpu, "MiB", "codec, rebuild", codec / MIB),
     ]
+    if arguments.kill == 1:  # else it is not known how many stripes were read
+        read = receipt.bytes * code.k
+        figures.append(Figure("read per CPU s", read / MIB / cpu, "MiB", "codec, rebuild", codec / MIB))
     title = f"{code}, {count} objects of {size / MIB:g} MiB, {arguments.kill} of {arguments.nodes} nodes killed; "
     show(title + text.receipt_line(receipt), figures, as_json=arguments.json)
     return 0
@@ -201,16 +203,21 @@ def alone(arguments: argparse.Namespace) -> int:
 
 def main(words: Sequence[str] | None = None) -> int:
     found = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
-    found.add_argument("--size", default="8MiB")
-    found.add_argument("--total", default="1GiB")
+    found.add_argument("--size", type=parse_size, default="8MiB")
+    found.add_argument("--total", type=above_0(parse_size), default="1GiB")
     found.add_argument("--kill", type=int, default=1)
     found.add_argument("--nodes", type=int, default=8)
     found.add_argument("--ec", default="4+2")
     found.add_argument("--clients", type=float, default=0, metavar="RATE", help="GETs per second beside it")
     found.add_argument("--json", action="store_true", help="as JSON; without --clients")
     arguments = found.parse_args(words)
+    code = ErasureCode.parse(arguments.ec)
+    if arguments.size <= INLINE_SIZE_MAX:
+        found.error(f"--size: objects of up to {INLINE_SIZE_MAX} bytes have no shards; see objstore bench run")
+    if not 1 <= arguments.kill <= min(code.m, arguments.nodes - code.nodes_min):
+        found.error(f"--kill: from 1 to {code.m}, and {code.nodes_min} of the --nodes have to be left")
     return beside_clients(arguments) if arguments.clients else alone(arguments)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -16,7 +16,6 @@ and so has a row that takes longer than others.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack
@@ -25,7 +24,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from bench.figures import number, parser
+from bench.figures import above_0, as_command, number, parser
 from bench.servers import SERVERS, Server, cpu_us, in_turn, per_s, quiet, sessions
 from objstore.bench import limits
 from objstore.bench.model import Measured, Phase
@@ -147,7 +146,7 @@ def compare(
 ) -> int:
     """The command: starts the servers that `words` name, measures each row on them, and prints the table."""
     found = parser(about, seconds=3.0)
-    found.add_argument("--rounds", type=int, default=3, help="of each (default: 3)")
+    found.add_argument("--rounds", type=above_0(int), default=3, help="of each (default: 3)")
     found.add_argument("--servers", default=",".join(SERVERS), metavar="LIST", help="(default: %(default)s)")
     found.add_argument("--only", default="", metavar="TEXT", help="rows that have this in their name, such as 64MiB")
     arguments = found.parse_args(words)
@@ -181,4 +180,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

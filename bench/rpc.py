@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import multiprocessing
-import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from multiprocessing.connection import Connection as Pipe
@@ -15,7 +14,7 @@ from typing import Any, TypeVar
 
 import uvloop
 
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, as_command, parser, show
 from objstore.bench import limits
 from objstore.model.limits import KIB
 from objstore.rpc.client import TcpTransport
@@ -123,4 +122,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

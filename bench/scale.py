@@ -22,7 +22,7 @@ from random import Random
 
 from xxhash import xxh3_64_hexdigest
 
-from bench.figures import Figure, show
+from bench.figures import Figure, as_command, show
 from objstore.admin.status import Status
 from objstore.model.errors import DeadlineExceeded
 from objstore.testing.cluster import LocalCluster
@@ -177,4 +177,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

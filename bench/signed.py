@@ -27,6 +27,7 @@ from typing import NamedTuple
 
 from bench import rivals
 from bench.bulk import TIMEOUT_S, Round, table
+from bench.figures import as_command
 from bench.rivals import OURS, WARMUP_S, Row
 from bench.servers import Server
 from gateway.s3.canonical import canonical_text, signing_key, string_to_sign
@@ -152,4 +153,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

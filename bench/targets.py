@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from statistics import median
 from typing import NamedTuple
 
 from bench import idle
-from bench.figures import Figure, parser, show
+from bench.figures import Figure, above_0, as_command, parser, show
 from bench.servers import WITHOUT_CACHE, Server, checked, cpu_us, in_turn, objstore, per_s, quiet, sessions
 from objstore.bench import limits
 from objstore.bench.model import Measured, Phase
@@ -163,7 +162,7 @@ def figures(reached: Reached) -> list[Figure]:
 
 def main(words: Sequence[str] | None = None) -> int:
     found = parser(__doc__, seconds=5.0)
-    found.add_argument("--rounds", type=int, default=3, help="of each (default: 3)")
+    found.add_argument("--rounds", type=above_0(int), default=3, help="of each (default: 3)")
     found.add_argument("--parts", default=",".join(PARTS), metavar="LIST", help="(default: %(default)s)")
     found.add_argument("--keys", type=int, default=1_000_000, help="that are listed (default: 1000000)")
     found.add_argument("--total", type=parse_size, default="4GiB", help="of objects, for repair (default: 4GiB)")
@@ -183,4 +182,4 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    as_command(main)

@@ -17,8 +17,9 @@ import tempfile
 import threading
 import time
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 BLOCK = 256 * 1024
@@ -129,8 +130,9 @@ def disk(folder: Path | str | None = None, size: int = DISK_BYTES, block: int = 
 
 
 def loopback(seconds: float = 0.5, size: int = 1) -> float:
-    """Round trips per second of `size` bytes each way between two threads, over TCP."""
-    with _echo(size) as (near, _):
+    """Round trips per second of `size` bytes each way between two threads of one core, over TCP. Left to the
+    scheduler it is now that, now a third of it: a virtual machine takes long to wake a core."""
+    with _on_one_core(), _echo(size) as (near, _):
         data = bytes(size)
 
         def turn() -> None:
@@ -145,6 +147,17 @@ def loopback_stream(seconds: float = 0.5, block: int = BLOCK) -> float:
     with _echo(0) as (near, _):
         data = bytes(block)
         return rate(lambda: near.sendall(data), block, seconds)
+
+
+@contextmanager
+def _on_one_core() -> Iterator[None]:
+    """This thread, and those that it starts meanwhile."""
+    cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, [min(cores)])
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, cores)
 
 
 class _echo:
@@ -215,7 +228,7 @@ def of_machine(folder: Path | str | None = None) -> dict[str, float]:
         "read in 256 KiB ns": 1e9 / chase(0.05, BLOCK),
         "read in 8 MiB ns": 1e9 / chase(0.1),
         "loopback MB/s": loopback_stream(0.2) / 1e6,
-        "loopback round trips/s": loopback(0.2),
+        "loopback round trips/s on a core": loopback(0.2),
         "fdatasync 4 KiB/s": fdatasync(folder, seconds=0.3),
     }
 
