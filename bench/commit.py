@@ -129,9 +129,8 @@ def main(words: Sequence[str] | None = None) -> int:
     arguments = found.parse_args(words)
     if arguments.folder and not os.path.isdir(arguments.folder):
         found.error(f"--folder: {arguments.folder} is no folder")
-    batches, windows, size = arguments.batch, arguments.window, arguments.size
-    figures = measure(batches, windows, size, arguments.seconds, arguments.folder)
-    show(f"group commit of changes with {size:,} bytes", figures, as_json=arguments.json)
+    figures = measure(arguments.batch, arguments.window, arguments.size, arguments.seconds, arguments.folder)
+    show(f"group commit of changes with {arguments.size:,} bytes", figures, as_json=arguments.json)
     return 0
 
 

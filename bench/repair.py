@@ -48,13 +48,13 @@ READ_SIZES = (4 << 10, 1 << 20)
 WORKING = ("running", "throttled")
 
 
-def codec_rate(code: ErasureCode, lost: int) -> float:
-    """Bytes of data (k cells a call) per CPU second of rebuilding."""
+def codec_rate(code: ErasureCode) -> float:
+    """Bytes of data (k cells a call) per CPU second of rebuilding one shard."""
     name = "isal" if "isal" in available() else "zfec"
     codec = get_codec(name, code.k, code.m)
     cells = [os.urandom(CELL) for _ in range(code.k)]
     shards = dict(enumerate([*cells, *codec.encode(cells)]))
-    rebuild = partial(codec.rebuild, {s: c for s, c in shards.items() if s >= lost}, list(range(lost)))
+    rebuild = partial(codec.rebuild, {s: c for s, c in shards.items() if s}, [0])
     return limits.rate(rebuild, code.k * CELL, CODEC_S, time.thread_time)
 
 
@@ -164,7 +164,7 @@ def order_budget(cluster: LocalCluster, budget: str) -> None:
 def alone(arguments: argparse.Namespace) -> int:
     code = ErasureCode.parse(arguments.ec)
     size, total = arguments.size, arguments.total
-    codec = codec_rate(code, 1)
+    codec = codec_rate(code)
     with LocalCluster(nodes=arguments.nodes, ec=arguments.ec, down_after=1.0, out_after=2.0) as cluster:
         count = fill(cluster, size, total)
         cluster.wait_healthy(60)

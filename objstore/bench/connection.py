@@ -58,19 +58,8 @@ class Connection:
     """Use `open_connection`. One request at a time. `buffer`: may be that of all connections of a thread."""
 
     __slots__ = (
-        "_answer",
-        "_buffer",
-        "_chunks",
-        "_closes",
-        "_head",
-        "_left",
-        "_out",
-        "_pieces",
-        "_question",
-        "_sent",
-        "_sink",
-        "_socket",
-        "began",
+        "_answer", "_buffer", "_chunks", "_closes", "_head", "_left", "_out", "_pieces", "_question", "_sent", "_sink",
+        "_socket", "began",
     )  # fmt: skip
 
     def __init__(self, sock: socket.socket, buffer: bytearray | None = None) -> None:

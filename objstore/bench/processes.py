@@ -22,7 +22,7 @@ BEGIN_AFTER_S = 0.3  # so that all processes have read their jobs by then
 ENDING_S = 90.0  # for what is under way when the time is over
 LINE_BYTES_MAX = 4 << 20
 SAMPLE_S = 0.5
-_HAS_ENDED = "a process of the load has ended; what it said stands above"
+_HAS_ENDED = "a process of the load has ended; if it said nothing above it was killed, perhaps for memory: run again"
 
 Told = Callable[[int, Tick], None]
 

@@ -135,7 +135,7 @@ class OwnCluster:
             if progress is None or progress.state not in _STUCK or went_on_at == inf:
                 went_on_at = time.monotonic()
             elif time.monotonic() - went_on_at > _STUCK_S:
-                raise Unavailable(f"repair is {progress.state}: {progress.reason}")
+                raise Unavailable(f"repair is {progress.state}: {progress.reason}; look at: objstore status")
             if receipt is not None and status.is_whole and (node is None or node.state in ("down", "out")):
                 seconds = (receipt.finished_ms - receipt.started_ms) / 1000
                 return Rebuilt("done", receipt.objects, receipt.bytes, seconds, "full redundancy", receipt.started_ms)
