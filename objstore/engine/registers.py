@@ -8,13 +8,14 @@ retried, never reported as a condition.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from math import inf
 from typing import TypeAlias
 
 from objstore.engine.alarms import Alarms
 from objstore.engine.batching import ReadBatches, RoundBatches
+from objstore.engine.choosing import Choosing
 from objstore.engine.convoys import Convoys
 from objstore.engine.known import BYTES_MAX, Known
 from objstore.engine.listing import BucketScan
@@ -37,7 +38,6 @@ from objstore.ports import Boards, Clock, Random
 from objstore.register.board import folder_around, name_of, name_of_folder
 from objstore.register.change import Change, Decision, Operation, OwnIds, apply
 from objstore.register.proposer import Done, Promised, ReadRound, Retry, ShortWrite, Target, WriteRound
-from objstore.register.quorum import Sets, majority_first, members, sparing
 from objstore.register.scan import FLAT, Rollup
 from objstore.register.written import Written
 
@@ -83,11 +83,12 @@ class Registers:
         self._usual_s: dict[type, float] = {ReadRound: 0.0, WriteRound: 0.0, ShortWrite: 0.0}
         self._known = Known(max(BYTES_MAX, room_bytes))  # to lists
         self._boards = boards
-        self.still = Still(peers, boards, self._best) if boards is not None else None
         patience_s = partial(self._patience_s, ReadRound)
         self._vouching = Vouching(peers, patience_s, boards, room_bytes) if copying else None
         self._batches = ReadBatches(peers, patience_s)
-        self._shared = SharedReads(self._batches, self.still, self._vouching, self._quickest)
+        self._choosing = Choosing(peers, self._ballots.proposer, self._batches.late)
+        self.still = Still(peers, boards, self._choosing.best) if boards is not None else None
+        self._shared = SharedReads(self._batches, self.still, self._vouching, self._choosing.quickest)
         self._rounds = RoundBatches(peers)
         self._reservations = Reservations(peers, self._ballots, clock) if copying else None
         self._written = Written()
@@ -128,10 +129,7 @@ class Registers:
         """
         self._stile.has_seen_others |= key.space == _OBJECT
         if self._vouching is not None:
-            slow = self._peers.probes.slow()
-            avoided = self._spared(key, slow) if slow else ()
-            vouched = await self._vouching.read(key.pack(), self._peers.topology.tag_of(key), avoided)
-            if vouched is not None:
+            if (vouched := await self._vouched(key)) is not None:
                 return vouched
             if self.is_absent(key):
                 return ABSENT
@@ -298,7 +296,7 @@ class Registers:
         reserved: Promised | None = None  # if it was tried
         if self._reservations is not None:
             target = self._target(key)
-            promised = self._written.take(target)  # whatever is written now ends it
+            promised = last = self._written.take(target)  # whatever is written now ends it
             if may_be_short and promised is None:
                 promised = reserved = self._reservations.take(target)
             if may_be_short and promised is not None:
@@ -307,13 +305,17 @@ class Registers:
                     return done
                 if first_accept is None:
                     reserved = None
+            if may_be_short and first_accept is None and (done := await self._told_by_a_copy(key, decide)):
+                if last is not None:
+                    self._written.give_back(target, last, done.value)
+                return done
         while True:
             ballot = self._ballots.next(self._clock.wall_ms() + lead_ms)
             decision = partial(_swap, decide, ballot, first_accept)
             topology = self._peers.topology
             target = self._target(key)
             first = first_accept is None
-            up = self._preferred(target.sets, self._peers.probes.behind())
+            up = self._choosing.preferred(target.sets, self._peers.probes.behind())
             copying = self._vouching is not None
             machine = WriteRound(
                 target, ballot, decision, first=first, preferred=up, marked=copying, asker=self._ballots.proposer
@@ -389,17 +391,33 @@ class Registers:
         if not isinstance(outcome, Done):
             return None
         decision = decide(outcome.value)
-        if decision.value is not None or decision.unknown or decision.above:
+        return Done(outcome.value, decision.result, decision.error) if decision.is_read else None
+
+    async def _told_by_a_copy(self, key: RegisterKey, decide: Decide) -> Done | None:
+        """As `_told_by_a_read`, where a copy lets expect it. A promise would cost a sync on each of a majority, and its
+        last writer a round."""
+        if (copied := self.recall(key)) is None:
             return None
-        return Done(outcome.value, decision.result, decision.error)
+        decision = decide(copied, self._ballots.next(self._clock.wall_ms()), None)
+        if not decision.is_read or await self._vouched(key) != copied:
+            return None
+        return Done(copied, decision.result, decision.error)
+
+    def _vouched(self, key: RegisterKey) -> Awaitable[Value | None]:
+        """As `read`, of a copy. None: there is none that holds."""
+        assert self._vouching is not None
+        slow = self._peers.probes.slow()
+        avoided = self._choosing.spared(self._target(key).sets, slow) if slow else ()
+        return self._vouching.read(key.pack(), self._peers.topology.tag_of(key), avoided)
 
     async def _read_once(self, key: RegisterKey, deadline: float, *, with_data: bool) -> Done | Retry:
         """A full replica refuses what a read writes back under a ballot that it did not promise. A round of its own
         asks for the promise, and may then settle what is there."""
         target = self._target(key)
         copying = self._vouching is not None and with_data
-        asker = self._ballots.proposer if copying else 0  # as in `_best`
-        machine = ReadRound(target, with_data=with_data, preferred=self._quick(target), marked=copying, asker=asker)
+        asker = self._ballots.proposer if copying else 0  # as in `Choosing.best`
+        quick = self._choosing.quick(target)
+        machine = ReadRound(target, with_data=with_data, preferred=quick, marked=copying, asker=asker)
         try:
             outcome = await self._run(machine, deadline)
         except InsufficientStorage:
@@ -411,34 +429,14 @@ class Registers:
     def _keep(self, machine: Machine, done: Done) -> None:
         if machine.marks and self._vouching is not None:
             target, is_written = machine.target, not isinstance(machine, ReadRound)
-            self._vouching.keep(target.key, target.tag, done.value, machine.marks, self._best(target.sets), is_written)
+            best = self._choosing.best(target.sets)
+            self._vouching.keep(target.key, target.tag, done.value, machine.marks, best, is_written)
 
     def _keep_also(self, machine: Machine, node: NodeId, mark: int) -> None:
         """Who accepts after the round has returned may be one that other copies rest on."""
         if machine.marks and self._vouching is not None:
             target = machine.target
-            self._vouching.add(target.key, machine.marks, node, mark, self._best(target.sets))
-
-    def _best(self, sets: Sets) -> tuple[NodeId, ...]:
-        """Whom this process asks for changes if it can: the fewer they are for all keys, the less it costs."""
-        return majority_first(sets, self._preferred(sets, self._peers.probes.slow()), self._ballots.proposer)[0]
-
-    def _preferred(self, sets: Sets, slow: Collection[NodeId]) -> tuple[bool, ...]:
-        return sparing(sets, self._peers.are_up(members(sets)), slow)
-
-    def _spared(self, key: RegisterKey, slow: Collection[NodeId]) -> list[NodeId]:
-        """Those of its acceptors that are down, or slow and not needed for a majority."""
-        sets = self._target(key).sets
-        return [node for node, is_asked in zip(members(sets), self._preferred(sets, slow), strict=True) if not is_asked]
-
-    def _quick(self, target: Target) -> tuple[bool, ...]:
-        """Of each of its acceptors, whether he is preferred and has kept no read waiting."""
-        nodes, late = members(target.sets), self._batches.late
-        up = self._preferred(target.sets, self._peers.probes.behind())
-        return tuple([is_up and node not in late for is_up, node in zip(up, nodes, strict=True)]) if late else up
-
-    def _quickest(self, target: Target) -> tuple[NodeId, ...]:
-        return majority_first(target.sets, self._quick(target), self._ballots.proposer)[0]
+            self._vouching.add(target.key, machine.marks, node, mark, self._choosing.best(target.sets))
 
     def _target(self, key: RegisterKey) -> Target:
         topology = self._peers.topology

@@ -86,6 +86,11 @@ class Decision(msgspec.Struct, frozen=True):
     kept: tuple[tuple[int, int], ...] = ()
     frees: bool = False
 
+    @property
+    def is_read(self) -> bool:
+        """It is final and writes nothing: so it may be told of any value that is chosen."""
+        return self.value is None and not self.unknown and not self.above
+
     def joined(self, old: bytes) -> bytes:
         """The new inline data, given the old."""
         assert self.value is not None

@@ -73,6 +73,11 @@ class Written:
         promised = Promised(following, Value(taken.listing, taken.state, data), taken.is_bare or bool(data))
         return promised if taken.tag == target.tag else None
 
+    def give_back(self, target: Target, promised: Promised, found: Value) -> None:
+        """What `take` gave, and nothing was sent under. It is of use if the register was `found` as it was left."""
+        if found.state == promised.value.state:
+            self.keep(target, Ballot(promised.ballot.time, promised.ballot.proposer - 1), found)
+
     def clear(self) -> None:
         self._last.clear()
         self._data.clear()

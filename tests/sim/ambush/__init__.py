@@ -26,6 +26,7 @@ from tests.sim.ambush.quorums import (
     outdated,
     posted,
     split,
+    unchanged,
     withdrawn,
 )
 from tests.sim.ambush.renames import renames
@@ -61,6 +62,7 @@ AMBUSHES: dict[str, Callable[[int], list[str]]] = {
     "split": split,
     "still": still,
     "thin": thin,
+    "unchanged": unchanged,
     "unknown": unknown,
     "withdrawn": withdrawn,
 }

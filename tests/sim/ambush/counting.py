@@ -35,6 +35,7 @@ class Counter:
     cluster: SimCluster
     name: bytes = b"counter"
     copied: bool = False  # whether gateways keep copies of what they read (INV-26)
+    looks: bool = False  # whether half of the reads of clients are changes that write nothing
     begun: int = 0  # additions that may have happened
     told: dict[bytes, int] = field(default_factory=dict)  # ticket -> result, of those that were answered
     last: list[bytes] = field(default_factory=list)  # tickets as they were read last
@@ -82,6 +83,11 @@ class Counter:
             self.wrong.append(f"{self.name.decode()}: additions {_numbers(applied)} were refused and applied")
         self.last = tickets
 
+    async def look(self, engine: Engine) -> None:
+        start = self.cluster.loop.time()
+        count = await engine.registers.change(self.key, lambda body: Outcome(b"%d" % (len(body) // WIDTH)))
+        self.answers.append(Answer(start, self.cluster.loop.time(), True, int(count)))
+
     async def clear(self, engine: Engine) -> None:
         """Delete the register, with all that was counted."""
         self.clears += 1
@@ -105,6 +111,8 @@ class Counter:
                 action = random.random()
                 if action < clears:
                     await self.clear(engine)
+                elif self.looks and action < clears + reads / 2:
+                    await self.look(engine)
                 else:
                     await (self.read(engine) if action < clears + reads else self.add(engine))
             except ObjstoreError:

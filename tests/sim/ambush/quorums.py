@@ -61,13 +61,13 @@ def glimpses(seed: int) -> list[str]:
     return run(main, seed)[0]
 
 
-def copies(seed: int, boards: SimBoards | None = None) -> list[str]:
+def copies(seed: int, boards: SimBoards | None = None, *, looks: bool = False) -> list[str]:
     """Counters that are read far more often than written, so that most answers are copies (INV-26). Disks are slow,
     messages come late and twice, and in two of three runs nodes lose power."""
 
     async def main() -> list[str]:
         async with SimCluster(seed, nodes=4, code=SMALL, repairer_count=1, boards=boards) as cluster:
-            counters = [Counter(cluster, b"counter%d" % number, copied=True) for number in range(3)]
+            counters = [Counter(cluster, b"counter%d" % number, copied=True, looks=looks) for number in range(3)]
             for counter in counters:
                 await counter.add(cluster.engines[0])
             cluster.network.faults = NetworkFaults(repeat=0.1, slow=0.1, slow_s=0.5)
@@ -89,6 +89,11 @@ def copies(seed: int, boards: SimBoards | None = None) -> list[str]:
 def posted(seed: int) -> list[str]:
     """The same, with acceptors that mostly vouch by their boards (INV-29)."""
     return copies(seed, SimBoards(seed, missed=0.1))
+
+
+def unchanged(seed: int) -> list[str]:
+    """The same, with boards or without, beside changes that write nothing: copies answer these too (INV-3)."""
+    return copies(seed, SimBoards(seed, missed=0.1) if seed // 2 % 2 else None, looks=True)
 
 
 def lives(seed: int) -> list[str]:

@@ -229,6 +229,14 @@ CANARIES = (
         quick=True,
     ),
     Canary(
+        "refused by an old copy",
+        SHELL,
+        (Edit(" or await self._vouched(key) != copied:", ":"),),
+        "ambush unchanged",
+        "INV-3: that a change writes nothing is told by a copy for which nobody has vouched",
+        limit=10,
+    ),
+    Canary(
         "stale view",
         SHELL,
         (

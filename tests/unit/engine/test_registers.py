@@ -16,10 +16,13 @@ from objstore.model.clock import Ballot
 from objstore.model.errors import InsufficientStorage, NotFound, PreconditionFailed, Unreachable
 from objstore.model.ids import NodeId
 from objstore.model.records import Register, RegisterKey, encode
+from objstore.node.service import NodeService
 from objstore.placement.topology import Topology
 from objstore.register.change import Outcome
 from objstore.register.proposer import ReadRound, ShortWrite, WriteRound
 from objstore.wire import messages as m
+from tests.sim.boards import SimBoards
+from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.acceptors import World, append, key_of, make_world, words
 
@@ -177,6 +180,39 @@ def test_who_wrote_a_register_last_writes_it_again_in_one_round() -> None:
         assert await words(world.registers(3), key) == [b"c", b"d", b"e", b"f", b"g", b"h", b"i"]
 
     run(main, 5)
+
+
+@pytest.mark.parametrize("boards", [False, True])
+def test_a_change_that_writes_nothing_asks_for_no_promise_and_costs_none(
+    boards: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with SimCluster(1, nodes=6, boards=SimBoards() if boards else None) as sim:
+            writer, reader = [engine.registers for engine in sim.engines]
+            key, kinds, begin = key_of(0), set[type](), NodeService.begin
+
+            def noting(service: NodeService, request: m.Request, payload: bytes) -> object:
+                kinds.add(type(m.decode_request(request.request) if isinstance(request, m.Named) else request))
+                return begin(service, request, payload)
+
+            def unless_there(body: bytes) -> Outcome:
+                if body:
+                    raise PreconditionFailed("taken")
+                return Outcome(b"", b"mine ", b"l")
+
+            await append(writer, key, b"a")
+            await asyncio.sleep(0.1)
+            await reader.read(key, with_data=True)
+            monkeypatch.setattr(NodeService, "begin", noting)
+            for registers in (writer, reader, writer):
+                with pytest.raises(PreconditionFailed):
+                    await registers.change(key, unless_there)
+            await writer.change(key, lambda body: Outcome(b"", b""))
+            assert m.RegAccept in kinds and m.RegPrepare not in kinds
+            await reader.change(key, unless_there)  # whatever its copy says
+            assert await words(writer, key) == [b"mine"]
+
+    run(main, 1)
 
 
 def test_a_next_value_that_failed_is_neither_lost_nor_written_twice() -> None:

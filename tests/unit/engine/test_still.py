@@ -209,7 +209,7 @@ def test_a_poll_that_lacks_boards_is_tried_again_soon_but_only_once(
     play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def script(lister: Lister) -> None:
-        still, tries = Still(lister.engine.peers, boards := SimBoards(), lister.engine.registers._best), []
+        still, tries = Still(lister.engine.peers, boards := SimBoards(), lister.engine.registers._choosing.best), []
         monkeypatch.setattr(boards, "look_for", tries.append)
         bucket = await lister.engine.get_bucket("b")
         for _ in range(20):
