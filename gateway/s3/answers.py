@@ -133,7 +133,7 @@ def list_objects(bucket: str, params: ObjectsParams, page: ObjectPage, owner: Ow
         head += names("Delimiter", params.delimiter)
     head += _encoding(url) + element("IsTruncated", page.truncated)
     with_owner = _owner(owner) if params.version == 1 or params.fetch_owner else ""
-    return document("ListBucketResult", head, *_contents(page, url, with_owner), _prefixes(names, page.prefixes))
+    return document("ListBucketResult", head, *_contents(page, url, with_owner), _prefixes(page.prefixes, url))
 
 
 def _contents(page: ObjectPage, url: bool, owner: str) -> Iterator[str]:
@@ -173,7 +173,7 @@ def list_versions(bucket: str, params: VersionsParams, page: VersionPage, owner:
     head += _encoding(url) + element("IsTruncated", page.truncated)
     etags = escape_all([entry.etag for entry in page.entries])
     entries = map(_version, page.entries, _written(keys, url), etags, repeat(_owner(owner)))
-    return document("ListVersionsResult", head, *entries, _prefixes(names, page.prefixes))
+    return document("ListVersionsResult", head, *entries, _prefixes(page.prefixes, url))
 
 
 def _version(entry: VersionEntry, key: str, etag: str, owner: str) -> str:
@@ -245,7 +245,7 @@ def list_uploads(bucket: str, params: UploadsParams, page: UploadPage, owner: Ow
         f"<Initiated>{iso_date(upload.created_ms)}</Initiated></Upload>"
         for key, upload in zip(_written(keys, url), page.uploads, strict=True)
     ]
-    return document("ListMultipartUploadsResult", head, *uploads, _prefixes(names, page.prefixes))
+    return document("ListMultipartUploadsResult", head, *uploads, _prefixes(page.prefixes, url))
 
 
 def create_multipart_upload(bucket: str, key: str, upload_id: str) -> bytes:
@@ -314,8 +314,8 @@ def _encoding(url: bool) -> str:
     return "<EncodingType>url</EncodingType>" if url else ""
 
 
-def _prefixes(names: Callable[[str, str], str], prefixes: Iterable[str]) -> str:
-    return "".join(f"<CommonPrefixes>{names('Prefix', prefix)}</CommonPrefixes>" for prefix in prefixes)
+def _prefixes(prefixes: list[str], url: bool) -> str:
+    return "".join([f"<CommonPrefixes><Prefix>{one}</Prefix></CommonPrefixes>" for one in _written(prefixes, url)])
 
 
 def _identity(owner: Owner) -> str:

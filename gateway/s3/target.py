@@ -18,6 +18,7 @@ _BAD_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _UNRESERVED = re.compile(r"[A-Za-z0-9._~-]*")
 _UNRESERVED_OR_SLASH = re.compile(r"[A-Za-z0-9._~/-]*")
 _UNRESERVED_OR_SLASH_BYTES = bytes(code for code in range(128) if _UNRESERVED_OR_SLASH.fullmatch(chr(code)))
+_APART = b"\xff"  # in no UTF-8
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")  # token, RFC 9110 section 5.6.2
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _MEMO = lru_cache(maxsize=1024)  # of the same few words that signatures bring with each request
@@ -122,11 +123,14 @@ def percent_encode(text: str, *, keep: str = "") -> str:
 
 
 def percent_encode_paths(texts: list[str]) -> list[str]:
-    """`percent_encode` of each, slashes kept. A list has a thousand, and mostly none with something to encode."""
-    joined = "".join(texts)
-    if joined.isascii() and not joined.encode().translate(None, _UNRESERVED_OR_SLASH_BYTES):
+    """`percent_encode` of each, slashes kept. A list has a thousand, with few kinds of bytes to encode, or none."""
+    reserved = "".join(texts).encode().translate(None, _UNRESERVED_OR_SLASH_BYTES)
+    if not reserved:
         return texts
-    return [percent_encode(text, keep="/") for text in texts]
+    joined = _APART.join(map(str.encode, texts)).replace(b"%", b"%25")
+    for byte in set(reserved).difference(b"%"):
+        joined = joined.replace(b"%c" % byte, b"%%%02X" % byte)
+    return joined.decode("latin-1").split(_APART.decode("latin-1"))
 
 
 def canonical_query(pairs: Iterable[tuple[str, str]]) -> str:

@@ -52,11 +52,12 @@ def escape_all(texts: list[str]) -> list[str]:
 
 
 def _is_plain(text: str) -> bool:
-    """It is ASCII without anything special. Several times as fast as to search for an expression."""
-    if not text.isascii():
+    """It has nothing special. Several times as fast as to search for an expression."""
+    try:
+        raw = text.encode()
+    except UnicodeEncodeError:  # a surrogate
         return False
-    raw = text.encode("ascii")
-    return len(raw.translate(None, _ASCII_SPECIAL)) == len(raw)
+    return len(raw.translate(None, _ASCII_SPECIAL)) == len(raw) and "\ufffe" not in text and "\uffff" not in text
 
 
 def element(name: str, value: str | int | bool) -> str:

@@ -133,3 +133,8 @@ def test_many_paths_are_encoded_as_each_alone_whichever_character_one_of_them_ha
     for code in (*range(256), 0x20AC, 0x1F600):
         texts = ["a/b", f"x{chr(code)}y", ""]
         assert percent_encode_paths(texts) == [quote(text, safe="/") for text in texts]
+
+
+@given(st.lists(st.text("%25 /=ÿü写") | TEXT))
+def test_many_paths_are_encoded_as_each_alone_whatever_they_have_together(texts: list[str]) -> None:
+    assert percent_encode_paths(texts) == [quote(text, safe="/") for text in texts]
