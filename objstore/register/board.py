@@ -20,7 +20,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-FORMAT: Final = 4  # of all below; processes that differ in it do not find each other's boards
+FORMAT: Final = 5  # of all below; processes that differ in it do not find each other's boards
 _NOW: Final = 0  # the word with the newest mark,
 _ALL: Final = 1  # that with the one at which all registers may have changed,
 _FENCE: Final = 2  # and that with one more than the highest fence of any partition; 0: the names are not there yet
@@ -28,7 +28,7 @@ _FIRST: Final = 3  # slots follow
 SLOTS: Final = 8189  # several for each change that a gateway may not have heard of
 _FOLDERS_AT: Final = _FIRST + SLOTS  # as many for folders: a key may have several to itself
 NAMES_AT: Final = _FOLDERS_AT + SLOTS  # and then the filter, to the end: two bits of one word for each name
-DEPTH_MAX: Final = 8  # of the folders that have a name: a key may lie in a thousand
+DEPTH_MAX: Final = 16  # of the folders that have a name: a key may lie in a thousand, those of Spark lie in some ten
 _SPACE_BYTES: Final = 17  # of a key: its bucket and space
 _FOLDER: Final = 1 << 32  # above all partitions
 
