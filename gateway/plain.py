@@ -9,6 +9,8 @@ Requests that one client has signed in one second often differ only in path, sig
 and whom a proxy names. All else, their *form*, is read once. With the last three, and without the time of signing, it
 is their *gist*, which stays the same from second to second. Writes also differ in what they say of their object: its
 length, digests, metadata and source are no part of a form either. Nor is the *place* that a list or an upload is at.
+
+Of Signature Version 2 only URLs are plain: boto3 and the AWS CLI make these unless they are told otherwise.
 """
 
 from __future__ import annotations
@@ -81,8 +83,12 @@ _PLACES, _PLACES_OF_WRITES = (
 _FIELDS_MAX: Final = 40  # parameters and headers of a form that is kept: anybody can send many
 _SIGNED: Final = "Signature="  # in a URL, and in an Authorization header
 _SIGNATURE_CHARS: Final = 64
-_OF_THE_MOMENT: Final = frozenset(("X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", SIGNATURE))  # parameters,
-_HEADERS_OF_THE_MOMENT: Final = frozenset(("authorization", "date", "x-amz-date"))  # that only authentication reads
+_OLD_SIGNATURE: Final = re.compile("(?:[0-9A-Za-z/=]|%2[BF]|%3D)*+")  # base64, as far as that is spelled plainly
+# Parameters and headers that only authentication reads.
+_OF_THE_MOMENT: Final = frozenset(
+    ("X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", SIGNATURE, "Signature", "Expires")
+)
+_HEADERS_OF_THE_MOMENT: Final = frozenset(("authorization", "date", "x-amz-date"))
 _NOT_PLAIN: Final = frozenset(("transfer-encoding", "upgrade", "proxy-connection", "sec-websocket-key1"))
 _MANNERS: Final = {  # by version and `Connection`
     ("1.1", ""): Manner(HttpVersion11, stays=True),
@@ -120,7 +126,7 @@ class _Form(msgspec.Struct, frozen=True):
     headers: dict[str, str]  # as they came
     all_headers: dict[str, str]
     operations: dict[bool, Operation]  # as far as it was asked: whether the path names a key
-    claim: Claim | None  # None: not signed
+    claim: Claim | sigv2.Claim | None  # None: not signed
     manner: Manner
     gist: str
 
@@ -184,13 +190,15 @@ class PlainRequests:
         target = Target(path, query or form.query, bucket, key, virtual_host)
         if claim is None:
             auth, caller = anonymous(headers), NOBODY
-        else:
-            found = self._callers.peek(claim.credential.access_key, claim.token, now)
-            if found is None:
-                return None
+        elif (found := self._callers.peek(claim.access_key, claim.token, now)) is None:
+            return None
+        elif isinstance(claim, Claim):
             check_time(claim, now)
             claim = msgspec.structs.replace(claim, signature=signature, payload=own.get(_HASH, claim.payload))
             auth, caller = check_claim(method, target, headers, claim, found.signing_secret, self._callers.keys), found
+        else:
+            claim = sigv2.read_claim(target, headers, now)._replace(signature=signature)  # it refuses some places
+            auth, caller = sigv2.check_claim(method, target, headers, claim, found.signing_secret), found
         if known is None and len(form.query.pairs) + len(form.headers) <= _FIELDS_MAX:
             if len(self._forms) >= FORMS_MAX:
                 self._forms.clear()
@@ -206,6 +214,9 @@ class PlainRequests:
 def _named(method: str, common: str) -> tuple[tuple[str, ...], str]:
     """The name of its form, and what may be its signature."""
     before, signed, after = common.partition(_SIGNED)
+    if before.endswith(("&", "?")) and (old := _OLD_SIGNATURE.match(after)):
+        signature = old[0].replace("%2B", "+").replace("%2F", "/").replace("%3D", "=")
+        return (method, before, signed, after[old.end() :]), signature
     return (method, before, signed, after[_SIGNATURE_CHARS:]), after[:_SIGNATURE_CHARS]
 
 
@@ -234,28 +245,34 @@ def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     headers, manner = head
     target = parse_target("/" + raw_query, "", None)
     query, all_headers = target.query, effective_headers(headers, target.query)
-    if encryption.may_hold_key(all_headers) or sigv2.is_signed(target, headers):  # a form is kept for long
+    if encryption.may_hold_key(all_headers):  # a form is kept for long
         return None
     if method not in _WITH_BODY and encryption.is_mentioned(all_headers):  # a ready answer would not refuse it
         return None
     if _HASH in headers and _HASH in query.headers:  # it is the URL's that is signed, and the header may be a gap
         return None
-    claim = None if is_anonymous(target, headers) else read_claim(target, headers, now)
-    if claim is None:
+    claim: Claim | sigv2.Claim | None = None
+    if is_anonymous(target, headers):
         if TOKEN in all_headers or TOKEN_IN_QUERY in query:
             return None
         check_stranger(query)
+    elif not sigv2.is_signed(target, headers):
+        claim = read_claim(target, headers, now)
+    elif not (claim := sigv2.read_claim(target, headers, now)).presigned:
+        return None
     if rest.count(_SIGNED) != (claim is not None) or (claim is not None and claim.signature != signature):
         return None
     check_expected_owner(all_headers)
-    gist = _gist(method, manner, query, headers, claim) if method in ("GET", "HEAD") else ""
+    gist = (
+        _gist(method, manner, query, headers, claim.access_key if claim else None) if method in ("GET", "HEAD") else ""
+    )
     return _Form(query, headers, all_headers, {}, claim, manner, gist)
 
 
-def _gist(method: str, manner: Manner, query: Query, headers: Mapping[str, str], claim: Claim | None) -> str:
+def _gist(method: str, manner: Manner, query: Query, headers: Mapping[str, str], access_key: str | None) -> str:
     parameters = [pair for pair in query.pairs if pair[0] not in _OF_THE_MOMENT]
     fields = [pair for pair in headers.items() if pair[0] not in _HEADERS_OF_THE_MOMENT]
-    return msgspec.json.encode((method, manner, claim and claim.credential.access_key, parameters, fields)).decode()
+    return msgspec.json.encode((method, manner, access_key, parameters, fields)).decode()
 
 
 def _head(method: str, fields: str) -> tuple[dict[str, str], Manner] | None:

@@ -36,7 +36,7 @@ from gateway.handlers.responses import SERVER, XML_TYPE, shown_path
 from gateway.leave import Leave, Leaves
 from gateway.plain import Preflight, Reading
 from gateway.port import Engine
-from gateway.s3 import acls, cors, encryption
+from gateway.s3 import acls, cors, encryption, sigv2
 from gateway.s3.answers import http_date
 from gateway.s3.errors import S3Error, from_model, render_error
 from gateway.s3.ranges import Slice
@@ -140,7 +140,10 @@ class ReadyAnswers:
         if answer.caller is NOBODY:
             return True
         try:
-            check_time(answer.auth, now_ms / 1000)
+            if answer.auth.ends_at is None:
+                check_time(answer.auth, now_ms / 1000)
+            else:
+                sigv2.check_end(answer.auth.ends_at, now_ms / 1000)
         except S3Error:
             return False
         return self._callers.peek(answer.auth.access_key, answer.caller.token, now_ms / 1000) is answer.caller

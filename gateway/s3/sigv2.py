@@ -93,9 +93,14 @@ def _of_url(query: Query, token: str | None, now: float) -> Claim:
         raise S3Error("AccessDenied", text)
     if not (expires.isascii() and expires.isdigit() and len(expires) <= 11):
         raise S3Error("AccessDenied", f"Invalid date (should be seconds since epoch): {expires}")
-    if int(expires) < now:
-        raise expired(int(expires), now)
+    check_end(int(expires), now)
     return Claim(access_key, signature, expires, presigned=True, token=token)
+
+
+def check_end(ends_at: int, now: float) -> None:
+    """S3Error unless a URL is still valid. Unix seconds."""
+    if ends_at < now:
+        raise expired(ends_at, now)
 
 
 def _parsed(date: str) -> datetime:
@@ -135,7 +140,8 @@ def check_claim(method: str, target: Target, headers: Mapping[str, str], claim: 
         raise S3Error("SignatureDoesNotMatch", extra=extra)
     mode = payload_mode(_payload(headers), strict=False)
     digest = headers["x-amz-content-sha256"] if mode is PayloadMode.HASHED else ""
-    return Auth(claim.access_key, mode, digest, claim.signed_at, "", "", b"", presigned=claim.presigned)
+    ends_at = int(claim.date) if claim.presigned else None
+    return Auth(claim.access_key, mode, digest, claim.signed_at, "", "", b"", claim.presigned, ends_at=ends_at)
 
 
 def string_to_sign(method: str, target: Target, headers: Mapping[str, str], date: str) -> str:

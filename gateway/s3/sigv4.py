@@ -90,6 +90,7 @@ class Auth(msgspec.Struct, frozen=True):
     presigned: bool = False
     expires_s: int | None = None  # after `date`; set: a presigned URL of this version
     of_form: bool = False
+    ends_at: int | None = None  # Unix seconds; set: a presigned URL of the older version
 
     def __repr__(self) -> str:
         return f"<{self.access_key} {self.scope}>"  # never the key
@@ -147,6 +148,10 @@ class Claim(msgspec.Struct, frozen=True):
     payload: str  # of x-amz-content-sha256, as signed
     expires_s: int | None = None  # set: presigned
     token: str | None = None  # of a session, whose access key it is then
+
+    @property
+    def access_key(self) -> str:
+        return self.credential.access_key
 
 
 def verify(

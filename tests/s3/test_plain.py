@@ -55,11 +55,13 @@ class World(NamedTuple):
     keys: dict[str, str]
     identities: Identities
 
-    def client(self, access_key: str = ACCESS_KEY, secret: str = SECRET_KEY, token: str | None = None) -> Any:
+    def client(
+        self, access_key: str = ACCESS_KEY, secret: str = SECRET_KEY, token: str | None = None, version: str = "s3v4"
+    ) -> Any:
         return boto3.client(
             "s3", endpoint_url=self.url, region_name=REGION,
             aws_access_key_id=access_key, aws_secret_access_key=secret, aws_session_token=token,
-            config=Config(s3={"addressing_style": "path"}, signature_version="s3v4"),
+            config=Config(s3={"addressing_style": "path"}, signature_version=version),
         )  # fmt: skip
 
 
@@ -192,6 +194,28 @@ def test_a_hash_that_a_url_has_signed_is_not_replaced_by_a_header(world: World) 
     assert reads.read(f"{head}x-amz-content-sha256: {'a' * 64}\r\n\r\n".encode(), time.time()) is None
 
 
+def test_urls_of_the_older_version_share_a_form_and_each_is_verified(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reads, s3, now = plain.PlainRequests(Callers(world.keys, None), None), world.client(version="s3"), time.time()
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda: now)
+        urls = [signed(s3, Key=f"k{number}") for number in range(100)]  # some have "+" and "/" in their signatures
+    assert all([reads.read(raw(url), now) for url in urls]) and len(reads._forms) == 1
+    assert reads.read(raw(urls[0].replace("/k0?", "/k1?")), now) is None
+    assert reads.read(raw(urls[0]), now + 3601) is None
+
+
+def test_a_place_hides_no_sub_resource_from_the_older_version(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    reads, s3, now = plain.PlainRequests(Callers(world.keys, None), None), world.client(version="s3"), time.time()
+    monkeypatch.setattr(time, "time", lambda: now)
+    for upload, is_taken in (("a", True), ("b", True), ("a&versionId=1", False)):
+        url = s3.generate_presigned_url(
+            "upload_part", {"Bucket": "mine", "Key": "x", "UploadId": upload, "PartNumber": 1}
+        )
+        assert (reads.read(b"PUT" + raw(url)[3:], now) is not None) == is_taken
+
+
 def test_it_ends_when_it_says(world: World) -> None:
     url = signed(world.client(), seconds=60)
     assert fetch(url)[0] == fetch(url)[0] == 200
@@ -261,9 +285,14 @@ def plain_requests() -> tuple[bytes, ...]:
             listing = wire.head("GET", "/mine?list-type=2&prefix=a%2F&start-after=a%2Fb", {})[0]
             part = wire.head("PUT", "/mine/x?partNumber=2&uploadId=ab", {"content-length": "0"})[0]
             copy = wire.head("PUT", "/mine/y", {"x-amz-copy-source": "/mine/x", "content-length": "0"})[0]
+    older = World("http://here:1", MovedClock(), {}, Mock()).client(version="s3").generate_presigned_url
+    name = {"Bucket": "mine", "Key": "a b/ü"}
     reads = raw(url), raw(sorted_url, "Connection: keep-alive\r\n"), raw("http://here/mine/x?v=1"), of_sdk
     return (
         *reads,
+        raw(older("get_object", name | {"VersionId": "null"}), "Range: bytes=1-\r\n"),
+        b"PUT" + raw(older("upload_part", name | {"UploadId": "ab", "PartNumber": 2}), "Content-Length: 2\r\n")[3:],
+        raw(older("list_objects", {"Bucket": "mine", "Prefix": "a/"})),
         upload,
         copy,
         listing,
@@ -285,13 +314,22 @@ PIECES = (
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
     *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
     *(b"\r\nRange: bytes=2-3", b"\r\nRANGE: -", b'\r\nIf-Match: "a"', b'\r\nif-none-match: "Signature=", *'),
-    *(b"&prefix=Signature=", b"&uploadId=%", b"?marker=", b"&partNumber=1"),
+    *(
+        b"&prefix=Signature=",
+        b"&uploadId=%",
+        b"%26acl",
+        b"%2b",
+        b"&Expires=1",
+        b"&AWSAccessKeyId=a",
+        b"?marker=",
+        b"&partNumber=1",
+    ),
     *(b"\r\nx-amz-meta-a: 2", b"\r\nX-Amz-Meta-B: a  b", b"\r\nx-amz-content-sha256: " + b"0" * 64),
 )
 
 
-@examples(max_examples=3800, deadline=None)
-@given(st.integers(0, 14), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
+@examples(max_examples=4500, deadline=None)
+@given(st.integers(0, 17), st.lists(st.tuples(st.integers(), st.integers(0, 2), st.sampled_from(PIECES)), max_size=2))
 def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     which: int, edits: list[tuple[int, int, bytes]]
 ) -> None:
@@ -316,9 +354,12 @@ def test_what_is_taken_for_plain_says_the_same_to_parser_and_handler(
     target = parse_target(message.path, headers["host"], None)
     auth, caller = asyncio.run(callers.authenticate(message.method, target, headers, now))
     all_headers = effective_headers(headers, target.query)
-    operation = route(message.method, target.bucket, target.key, target.query, all_headers, signed=bool(auth.date))
+    operation = route(
+        message.method, target.bucket, target.key, target.query, all_headers, signed=bool(auth.access_key)
+    )
     assert (said.method, said.auth, said.caller, said.operation) == (message.method, auth, caller, operation)
     assert (said.target.bucket, said.target.key) == (target.bucket, target.key)
-    assert said.target.query.canonical == target.query.canonical
+    shown = [re.sub("&Signature=[^&]*", "", one.query.canonical) for one in (said.target, target)]  # that of its form
+    assert shown[0] == shown[1]
     own = dict.fromkeys(("authorization", *plain.CALL_IDS))  # of each request of a form, and of no use to a handler
     assert {**said.headers, **own} == all_headers | own

@@ -58,8 +58,12 @@ CHANGES: dict[str, Callable[[Rig], object]] = {
 }
 
 
+def of_older_version(rig: Rig) -> bytes:
+    return rig.request(signed(rig.world.client(version="s3")))
+
+
 @pytest.mark.parametrize("change", CHANGES)
-@pytest.mark.parametrize("make", [Rig.request, Rig.of_sdk])
+@pytest.mark.parametrize("make", [Rig.request, Rig.of_sdk, of_older_version])
 def test_a_change_shows_at_once(rig: Rig, change: str, make: Callable[[Rig], bytes]) -> None:
     request = make(rig)
     before = rig.ask(request)
@@ -77,6 +81,13 @@ def test_what_an_sdk_signs_anew_each_time_is_ready(rig: Rig) -> None:
         assert {fetch(second) for second in range(20)} == {b"one"}
         assert rig.handled - before < 15
     assert rig.ask(rig.of_sdk(range="bytes=1-")).body == b"ne"
+
+
+def test_a_policy_against_the_older_version_holds_beside_ready_answers(rig: Rig) -> None:
+    old = of_older_version(rig)
+    assert rig.becomes_ready(old) and rig.becomes_ready(rig.request())
+    set_policy(rig.s3, "Deny", Condition={"StringEquals": {"s3:signatureversion": "AWS"}})
+    assert [rig.ask(one).status for one in (rig.request(), old) * 3] == [200, 403] * 3
 
 
 FORGED: dict[str, Callable[[Rig], bytes]] = {
