@@ -80,6 +80,7 @@ class _Held(NamedTuple):
 class _Partition:
     created: int = 0  # in two rounds, since it was last thought about
     enough: int = field(default_factory=lambda: CREATIONS)
+    credit: int = 0  # as so many more count: those before it was thought about in vain, and some of the `served`
     asking: asyncio.Task[None] | None = None
     held: _Held | None = None
     served: int = 0  # first writes under the last one that was
@@ -146,18 +147,20 @@ class Reservations:
         self._names_bytes -= held.names.size
         has_paid = partition.served >= 2 * CREATIONS + held.looked_at // LOOKED_AT
         partition.enough = CREATIONS if has_paid else 2 * partition.enough
+        partition.credit = partition.served // CREDITED
 
     async def _ask(self, target: Target, partition: _Partition) -> None:
         held: _Held | None = None
         try:
             async with self._slots:
-                held = await self._reserve(target, partition.enough + partition.served // CREDITED)
+                held = await self._reserve(target, partition.enough + partition.credit)
         except ObjstoreError as error:
             log.info("partition %d is not reserved: %s", target.partition, error)
         finally:
             partition.asking = None
         partition.created = partition.served = 0
         if held is None:
+            partition.credit += partition.enough
             partition.enough *= 2
             return
         partition.held = held

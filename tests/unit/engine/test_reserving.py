@@ -223,6 +223,19 @@ def test_a_partition_with_many_registers_is_reserved_only_for_many_more() -> Non
     check(main)
 
 
+def test_what_was_created_before_a_try_in_vain_counts_for_the_next() -> None:
+    async def main(world: World) -> None:
+        for number in range(3 * CREATIONS * LOOKED_AT):
+            put(world, number)
+        some = reservations(world)
+        await create(some)
+        assert not world.acceptors.reserved
+        await create(some, 2 * CREATIONS)
+        assert world.acceptors.reserved
+
+    check(main)
+
+
 def test_a_replica_that_is_behind_is_not_shut_off_from_what_it_lacks() -> None:
     async def main(world: World) -> None:
         for number in range(BEHIND_MAX + 1):
