@@ -8,7 +8,7 @@ is committed.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import msgspec
 from aiohttp import web
@@ -134,7 +134,7 @@ def _answer(call: Call, fields: dict[str, str], info: ObjectInfo, headers: dict[
     if _scheme(where) in ("http", "https") and "\n" not in where and "\r" not in where:
         etag = percent_encode(f'"{info.etag}"')
         more = f"bucket={percent_encode(call.bucket)}&key={percent_encode(call.key)}&etag={etag}"
-        where = percent_encode(where, keep=_OF_URLS)
+        where = quote(where, safe=_OF_URLS)
         return empty(303, {**headers, "Location": where + ("&" if "?" in where else "?") + more})
     scheme = call.trace.client.scheme
     path = percent_encode(call.key, keep="/")

@@ -253,7 +253,7 @@ def _decoded_again(path: str) -> str:
 
 
 def _kept(path: str, keep: str) -> str:
-    return percent_encode(_plain(path), keep=keep)
+    return quote(_plain(path), safe=keep)
 
 
 def _lower(path: str) -> str:

@@ -2,30 +2,32 @@
 
 Decoding is exact. In the path a `+` is a `+`, and `//`, `.` and `..` are parts of the key. In the query a `+` is a
 space, as HTML forms write it. What is not UTF-8 after decoding is refused, never repaired.
+
+Not by urllib: it goes byte by byte in Python, which is a third of a small GET where the key is in a non-Latin script.
 """
 
 from __future__ import annotations
 
 import re
+from binascii import a2b_qp
 from collections.abc import Iterable, Mapping
 from functools import cached_property, lru_cache
-from typing import NamedTuple
-from urllib.parse import quote, unquote_to_bytes
+from typing import Literal, NamedTuple
 
 from gateway.s3.errors import S3Error
 
 _BAD_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
-_UNRESERVED = re.compile(r"[A-Za-z0-9._~-]*")
 _UNRESERVED_OR_SLASH = re.compile(r"[A-Za-z0-9._~/-]*")
 _UNRESERVED_OR_SLASH_BYTES = bytes(code for code in range(128) if _UNRESERVED_OR_SLASH.fullmatch(chr(code)))
 _APART = b"\xff"  # in no UTF-8
+_FORMS = [b"%c\0\0" % code if code in _UNRESERVED_OR_SLASH_BYTES + _APART else b"%%%02X" % code for code in range(256)]
+_FIRST, _SECOND, _THIRD = map(bytes, zip(*_FORMS, strict=True))  # byte of each, as tables for `translate`
+_FEW = 8  # bytes to encode are, up to one in so many: then each kind of them is replaced alone
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")  # token, RFC 9110 section 5.6.2
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _MEMO = lru_cache(maxsize=1024)  # of the same few words that signatures bring with each request
-_quote, _unquote_to_bytes = _MEMO(quote), _MEMO(unquote_to_bytes)
 HEADERS_BYTES_MAX = 32 * 1024  # names and values together; AWS takes 8 KB
 FIELDS_MAX = 256  # headers of a request, and parameters
-_MEMO_CHARS_MAX = 256
 _QUERY_MEMO_CHARS_MAX = 512
 ALGORITHM_PARAMETER, SIGNATURE = "X-Amz-Algorithm", "X-Amz-Signature"
 _AUTH_PARAMETERS = frozenset(
@@ -103,8 +105,8 @@ def percent_decode(text: str) -> str:
     if _BAD_ESCAPE.search(text):
         raise S3Error("InvalidURI", "The request target has a % that two hexadecimal digits do not follow.")
     try:
-        unquote = _unquote_to_bytes if len(text) <= _MEMO_CHARS_MAX else unquote_to_bytes
-        return unquote(text.encode("utf-8", "surrogateescape")).decode()
+        raw = text.encode("utf-8", "surrogateescape")
+        return a2b_qp(raw.replace(b"=", b"=3D").replace(b"%", b"=")).decode()  # quoted-printable has such escapes
     except UnicodeError as error:
         raise S3Error("InvalidURI", "The request target is not valid UTF-8 after decoding.") from error
 
@@ -114,23 +116,31 @@ def canonical_path(path: str) -> str:
     return path if _UNRESERVED_OR_SLASH.fullmatch(path) else percent_encode(percent_decode(path), keep="/")
 
 
-def percent_encode(text: str, *, keep: str = "") -> str:
-    """UriEncode of AWS: everything but A-Z a-z 0-9 - . _ ~ and the characters of `keep`."""
-    plain = _UNRESERVED_OR_SLASH if keep == "/" else _UNRESERVED
-    if plain.fullmatch(text):
-        return text
-    return _quote(text, safe=keep) if len(text) <= _MEMO_CHARS_MAX else quote(text, safe=keep)
+def percent_encode(text: str, *, keep: Literal["", "/"] = "") -> str:
+    """UriEncode of AWS: everything but A-Z a-z 0-9 - . _ ~ and `keep`."""
+    encoded = text if _UNRESERVED_OR_SLASH.fullmatch(text) else _encoded(text.encode())
+    return encoded if keep else encoded.replace("/", "%2F")
+
+
+def _encoded(raw: bytes) -> str:
+    """But for slashes and `_APART`. Each byte gets three places, and those that it does not need are taken out."""
+    wide = bytearray(3 * len(raw))
+    wide[0::3], wide[1::3], wide[2::3] = raw.translate(_FIRST), raw.translate(_SECOND), raw.translate(_THIRD)
+    return wide.translate(None, b"\0").decode("latin-1")
 
 
 def percent_encode_paths(texts: list[str]) -> list[str]:
-    """`percent_encode` of each, slashes kept. A list has a thousand, with few kinds of bytes to encode, or none."""
+    """`percent_encode` of each, slashes kept. A list has a thousand, mostly with little or nothing to encode."""
     reserved = "".join(texts).encode().translate(None, _UNRESERVED_OR_SLASH_BYTES)
     if not reserved:
         return texts
-    joined = _APART.join(map(str.encode, texts)).replace(b"%", b"%25")
+    joined, apart = _APART.join(map(str.encode, texts)), _APART.decode("latin-1")
+    if len(reserved) * _FEW > len(joined):
+        return _encoded(joined).split(apart)
+    joined = joined.replace(b"%", b"%25")
     for byte in set(reserved).difference(b"%"):
-        joined = joined.replace(b"%c" % byte, b"%%%02X" % byte)
-    return joined.decode("latin-1").split(_APART.decode("latin-1"))
+        joined = joined.replace(b"%c" % byte, _FORMS[byte])
+    return joined.decode("latin-1").split(apart)
 
 
 def canonical_query(pairs: Iterable[tuple[str, str]]) -> str:

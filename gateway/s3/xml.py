@@ -26,6 +26,7 @@ _SPECIAL = re.compile(f"{_FORBIDDEN.pattern}|{_MARKUP.pattern}")
 _REFERENCE = {"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "\r": "&#13;"}  # section 2.11: CR reads as LF
 
 _ASCII_SPECIAL = bytes(code for code in range(128) if _SPECIAL.search(chr(code)))
+_ASCII_FORBIDDEN = bytes(code for code in range(128) if _FORBIDDEN.search(chr(code)))
 
 
 class XMLError(ValueError):
@@ -34,30 +35,36 @@ class XMLError(ValueError):
 
 def representable(text: str) -> bool:
     """Whether a parser would read exactly `text` from `escape(text)`."""
-    return _is_plain(text) or _FORBIDDEN.search(text) is None
+    return _is_without(text, _ASCII_FORBIDDEN)
 
 
 def escape(text: str) -> str:
     """Character data of an element; characters that XML 1.0 cannot carry become U+FFFD."""
     if _SPECIAL.search(text) is None:
         return text
-    for char, reference in _REFERENCE.items():  # "&" is the first
-        text = text.replace(char, reference)
-    return _FORBIDDEN.sub("\ufffd", text)
+    return _FORBIDDEN.sub("\ufffd", _with_references(text))
 
 
 def escape_all(texts: list[str]) -> list[str]:
-    """`escape` of each. A list has thousands, and hardly ever one with something to escape."""
-    return texts if _is_plain("".join(texts)) else [escape(text) for text in texts]
+    """`escape` of each. A list has thousands, and few with something to escape."""
+    if _is_without(whole := "".join(texts), _ASCII_SPECIAL):
+        return texts
+    return _with_references("\0".join(texts)).split("\0") if representable(whole) else [*map(escape, texts)]
 
 
-def _is_plain(text: str) -> bool:
-    """It has nothing special. Several times as fast as to search for an expression."""
+def _with_references(text: str) -> str:
+    for char, reference in _REFERENCE.items():  # "&" is the first
+        text = text.replace(char, reference)
+    return text
+
+
+def _is_without(text: str, of_ascii: bytes) -> bool:
+    """... and without what is forbidden beyond ASCII. Several times as fast as to search for an expression."""
     try:
         raw = text.encode()
     except UnicodeEncodeError:  # a surrogate
         return False
-    return len(raw.translate(None, _ASCII_SPECIAL)) == len(raw) and "\ufffe" not in text and "\uffff" not in text
+    return len(raw.translate(None, of_ascii)) == len(raw) and "\ufffe" not in text and "\uffff" not in text
 
 
 def element(name: str, value: str | int | bool) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import pytest
 from hypothesis import given, settings
@@ -135,6 +135,13 @@ def test_many_paths_are_encoded_as_each_alone_whichever_character_one_of_them_ha
         assert percent_encode_paths(texts) == [quote(text, safe="/") for text in texts]
 
 
-@given(st.lists(st.text("%25 /=ÿü写") | TEXT))
-def test_many_paths_are_encoded_as_each_alone_whatever_they_have_together(texts: list[str]) -> None:
+@given(st.lists(st.text("%25 /=ÿü写\0") | TEXT), st.sampled_from([0, 10_000]))
+def test_texts_are_encoded_as_urllib_does_alone_and_with_many(texts: list[str], plain: int) -> None:
+    texts = [*texts, "a" * plain]
     assert percent_encode_paths(texts) == [quote(text, safe="/") for text in texts]
+    assert [percent_encode(text) for text in texts] == [quote(text, safe="") for text in texts]
+
+
+@given(st.lists(st.sampled_from([*"=_ \t\r\n\0+3Dü", "%3d", "%3D", "%25", "%0A", "%0d", "%00", "%C3%bc"])).map("".join))
+def test_a_text_is_decoded_as_urllib_does(text: str) -> None:
+    assert percent_decode("%41" + text) == unquote("%41" + text)

@@ -25,6 +25,11 @@ def test_what_is_escaped_is_read_back_by_a_parser(text: str) -> None:
     assert xml.parse(body, "R", size_max=1 << 20).only("E") == read
 
 
+@given(st.lists(st.text('a&<>"\r\nü') | st.text("a&\0\ufffe")))
+def test_many_are_escaped_as_each_alone(texts: list[str]) -> None:
+    assert xml.escape_all(texts) == [xml.escape(text) for text in texts]
+
+
 def test_the_forbidden_characters_are_those_that_a_parser_refuses() -> None:
     for code in (*range(0x20), 0x7F, 0x85, 0xFFFD, 0xFFFE, 0xFFFF, 0x10FFFF):
         try:
