@@ -5,10 +5,11 @@ connection, but for one word in `Connection`, and the length and the `Expect` of
 alike. Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`),
 by the same functions.
 
-Requests that one client has signed in one second often differ only in path, signature, ids of the call, range, ETags
-and whom a proxy names. All else, their *form*, is read once. With the last three, and without the time of signing, it
-is their *gist*, which stays the same from second to second. Writes also differ in what they say of their object: its
-length, digests, metadata and source are no part of a form either. Nor is the *place* that a list or an upload is at.
+Requests that one client has signed in one second often differ only in path, signature, ids of the call, range,
+conditions, whom a proxy names, and the referer, in which Hadoop describes each call. All else, their *form*, is read
+once. With the last four, and without the time of signing, it is their *gist*, which stays the same from second to
+second. Writes also differ in what they say of their object: its length, digests, metadata and source are no part of a
+form either. Nor is the *place* that a list or an upload is at.
 
 Of Signature Version 2 only URLs are plain: boto3 and the AWS CLI make these unless they are told otherwise.
 """
@@ -53,7 +54,10 @@ OPERATIONS: Final = (
 )  # fmt: skip
 FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
 # SDKs number their calls, and some sign the number; proxies, CDNs and tracers add their marks. Nobody reads one.
-CALL_IDS: Final = ("amz-sdk-invocation-id", "x-request-id", "traceparent", "x-amzn-trace-id", "cf-ray", "x-real-ip")
+CALL_IDS: Final = (
+    "amz-sdk-invocation-id", "x-request-id", "x-amzn-trace-id", "cf-ray", "x-real-ip", "traceparent", "tracestate",
+    "baggage", "sentry-trace", "x-datadog-trace-id", "x-datadog-parent-id", "x-datadog-tags",
+)  # fmt: skip
 
 _WITH_BODY: Final = ("PUT", "POST")
 _HASH: Final = "x-amz-content-sha256"
@@ -61,11 +65,14 @@ _PATH: Final = "/[!$->@-~]*"  # no space, '"', '#' or '?'
 _QUERY: Final = re.compile(r"(?:\?[!$-~]*)?")
 _PARTS: Final = re.compile(f"(GET|HEAD|PUT|POST|DELETE) ({_PATH})")
 _PREFLIGHT: Final = re.compile(f"OPTIONS ({_PATH}{_QUERY.pattern}) ")
-_FIELDS: Final = re.compile(r"HTTP/(1\.[01])((?:\r\n[0-9A-Za-z_-]+: [!-~][ -~]*){1,64})\r\n\r\n")
+_FIELD: Final = "[0-9A-Za-z_-]+: [!-~][ -~]*|(?ai:accept-encoding): "  # the SDK for Ruby leaves that one empty
+_FIELDS: Final = re.compile(rf"HTTP/(1\.[01])((?:\r\n(?:{_FIELD})){{1,64}})\r\n\r\n")
 _LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
 # Headers whose values are *gaps* in a form. Of these it reads only length and hash: so they are gaps only where they
 # are well-formed, and then one is to it as good as another.
-_OF_ANY: Final = (*CALL_IDS, "range", "if-match", "if-none-match", "x-forwarded-for")
+_OF_ANY: Final = (
+    *CALL_IDS, "range", "if-match", "if-none-match", "if-modified-since", "if-range", "x-forwarded-for", "referer",
+)  # fmt: skip
 _OF_WRITES: Final = (
     "content-md5", "x-amz-copy-source", "x-amz-meta-[0-9a-z_-]++", *map(checksums.header_name, checksums.ALGORITHMS),
     "x-amz-decoded-content-length", rf"content-length(?=: {_LENGTH.pattern}\r)", rf"{_HASH}(?=: [0-9a-f]{{64}}\r)",

@@ -122,6 +122,13 @@ def test_ranges_etags_and_clients_of_a_proxy_share_a_form(world: World, monkeypa
     assert fetch(url, **{"Range": "bytes=0-0", "If-None-Match": etag, "X-Forwarded-For": "::3, ::4"}) == (304, b"")
 
 
+def test_referers_and_dates_share_a_form_and_no_gist() -> None:
+    reads = plain.PlainRequests(Callers({}, None), None)
+    lines = [f"Accept-Encoding: \r\nReferer: {a}\r\nIf-Modified-Since: {b}\r\n" for a in "ab" for b in "12"]
+    said = [reads.read(raw("http://here/mine/x", more), 0.0) for more in lines]
+    assert len({one.gist for one in said if one}) == 4 and len(reads._forms) == 1
+
+
 def test_uploads_of_one_second_share_a_form_and_each_is_held_to_what_it_has_signed(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -314,16 +321,9 @@ PIECES = (
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
     *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
     *(b"\r\nRange: bytes=2-3", b"\r\nRANGE: -", b'\r\nIf-Match: "a"', b'\r\nif-none-match: "Signature=", *'),
-    *(
-        b"&prefix=Signature=",
-        b"&uploadId=%",
-        b"%26acl",
-        b"%2b",
-        b"&Expires=1",
-        b"&AWSAccessKeyId=a",
-        b"?marker=",
-        b"&partNumber=1",
-    ),
+    *(b"&prefix=Signature=", b"&uploadId=%", b"?marker=", b"&partNumber=1"),
+    *(b"%26acl", b"%2b", b"&Expires=1", b"&AWSAccessKeyId=a"),
+    *(b"\r\nAccept-Encoding: ", b"\r\nAccept-Encoding:  ", b"\r\nReferer: a?Signature=", b"\r\nIf-Range: a b"),
     *(b"\r\nx-amz-meta-a: 2", b"\r\nX-Amz-Meta-B: a  b", b"\r\nx-amz-content-sha256: " + b"0" * 64),
 )
 
