@@ -71,7 +71,8 @@ _LENGTH: Final = re.compile("[1-9][0-9]{0,17}")
 # Headers whose values are *gaps* in a form. Of these it reads only length and hash: so they are gaps only where they
 # are well-formed, and then one is to it as good as another.
 _OF_ANY: Final = (
-    *CALL_IDS, "range", "if-match", "if-none-match", "if-modified-since", "if-range", "x-forwarded-for", "referer",
+    *CALL_IDS, "range", "if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range",
+    "x-forwarded-for", "referer",
 )  # fmt: skip
 _OF_WRITES: Final = (
     "content-md5", "x-amz-copy-source", "x-amz-meta-[0-9a-z_-]++", *map(checksums.header_name, checksums.ALGORITHMS),
@@ -269,11 +270,20 @@ def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
         return None
     if rest.count(_SIGNED) != (claim is not None) or (claim is not None and claim.signature != signature):
         return None
+    if claim is not None and not headers.get("authorization") and not _is_signed_plainly(raw_query, target, claim):
+        return None
     check_expected_owner(all_headers)
     gist = (
         _gist(method, manner, query, headers, claim.access_key if claim else None) if method in ("GET", "HEAD") else ""
     )
     return _Form(query, headers, all_headers, {}, claim, manner, gist)
+
+
+def _is_signed_plainly(raw_query: str, target: Target, claim: Claim | sigv2.Claim) -> bool:
+    """What `_named` has cut out is the parameter itself, and no copy of one that is spelled otherwise."""
+    name = SIGNATURE if isinstance(claim, Claim) else "Signature"
+    count = [pair[0] for pair in target.query.pairs].count(name) + bool(target.signature)
+    return count == 1 and f"&{name}=" in "&" + raw_query[1:]
 
 
 def _gist(method: str, manner: Manner, query: Query, headers: Mapping[str, str], access_key: str | None) -> str:

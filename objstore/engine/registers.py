@@ -279,18 +279,21 @@ class Registers:
             if leaving is not None:
                 await leaving
             if operation is None:
-                return await self._race(key, _again, deadline, may_be_short=False)
+                return await self._race(key, _again, deadline)
             change, op, born, own = operation.change, operation.id or self._own.begin(), operation.born, self._own
 
             def decide(value: Value, ballot: Ballot, first_accept: int | None) -> Decision:
                 return apply(value, change, op, ballot, first_accept, born, own)
 
             try:
-                return await self._race(key, decide, deadline, may_be_short=True)
+                return await self._race(key, decide, deadline, may_be_short=True, is_new=not operation.id)
             finally:
                 own.end(op)
 
-    async def _race(self, key: RegisterKey, decide: Decide, deadline: float, *, may_be_short: bool) -> Done:
+    async def _race(
+        self, key: RegisterKey, decide: Decide, deadline: float, *, may_be_short: bool = False, is_new: bool = False
+    ) -> Done:
+        """`is_new`: no other call can have done it, so what is decided last is what happens."""
         first_accept: int | None = None
         attempt = lead_ms = 0
         reserved: Promised | None = None  # if it was tried
@@ -305,7 +308,7 @@ class Registers:
                     return done
                 if first_accept is None:
                     reserved = None
-            if may_be_short and first_accept is None and (done := await self._told_by_a_copy(key, decide)):
+            if is_new and first_accept is None and (done := await self._told_by_a_copy(key, decide)):
                 if last is not None:
                     self._written.give_back(target, last, done.value)
                 return done

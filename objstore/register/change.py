@@ -40,7 +40,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 Change = Callable[[bytes], Outcome]
 """(body, b"" if absent) -> Outcome. Raises NotFound or Conflict when the operation is refused by the state.
-Pure and repeatable: it may run several times."""
+Pure and repeatable: it may run several times, also on a body that is out of date."""
 
 
 class Operation(msgspec.Struct, frozen=True):

@@ -213,6 +213,17 @@ def test_urls_of_the_older_version_share_a_form_and_each_is_verified(
     assert reads.read(raw(urls[0]), now + 3601) is None
 
 
+@pytest.mark.parametrize("version", ["s3", "s3v4"])
+def test_a_signature_that_is_spelled_otherwise_is_left_to_the_handler(world: World, version: str) -> None:
+    """Else its copy would be the gap of the form, and be verified in its place."""
+    reads, url = plain.PlainRequests(Callers(world.keys, None), None), signed(world.client(version=version))
+    (copy,) = re.findall("&[^&]*Signature=[^&]*", url)
+    odd = url.replace("Signature=", "Sign%61ture=")
+    for request in (raw(odd, f"X-Copy: {copy}\r\n"), raw(odd + copy)):
+        assert reads.read(request, time.time()) is None
+    assert reads.read(raw(url), time.time()) is not None
+
+
 def test_a_place_hides_no_sub_resource_from_the_older_version(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     reads, s3, now = plain.PlainRequests(Callers(world.keys, None), None), world.client(version="s3"), time.time()
     monkeypatch.setattr(time, "time", lambda: now)

@@ -215,6 +215,22 @@ def test_a_change_that_writes_nothing_asks_for_no_promise_and_costs_none(
     run(main, 1)
 
 
+def test_a_repeat_that_finds_its_result_is_not_tried_on_an_old_copy() -> None:
+    """A quota goes by the last try."""
+
+    async def main() -> None:
+        async with SimCluster(1, nodes=6) as sim:
+            one, other = [engine.registers for engine in sim.engines]
+            key, change = key_of(0), Mock(return_value=Outcome(b"done", b"new", b"l"))
+            await append(one, key, b"a")
+            await other.read(key, with_data=True)
+            for registers in (one, other):
+                assert await registers.change(key, change, op=b"o" * 16) == b"done"
+            assert change.call_count == 1
+
+    run(main, 1)
+
+
 def test_a_next_value_that_failed_is_neither_lost_nor_written_twice() -> None:
     """It reached A alone, whose answer is lost; the operation goes on in two rounds, which B and C settle among
     themselves. What A has lies below that."""
