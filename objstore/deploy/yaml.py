@@ -15,6 +15,7 @@ Value: TypeAlias = "str | int | bool | Sequence[Value] | Mapping[str, Value] | N
 
 _PLAIN = re.compile(r"[A-Za-z_/][A-Za-z0-9_./-]*")
 _LINES = re.compile(r"[ -~]+(\n[ -~]*)*\n[ -~]*[!-~]\n?")  # text of several lines that is legible as it is
+_NOT_RAW = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")  # to YAML they end a line, or are no text
 _RESERVED = frozenset(("true", "false", "yes", "no", "on", "off", "y", "n", "null"))
 
 
@@ -68,5 +69,5 @@ def _scalar(value: Value) -> str:
     if isinstance(value, str):
         if _PLAIN.fullmatch(value) and value.lower() not in _RESERVED:
             return value
-        return json.dumps(value, ensure_ascii=False)
+        return _NOT_RAW.sub(lambda found: f"\\u{ord(found[0]):04x}", json.dumps(value, ensure_ascii=False))
     return json.dumps(value)  # numbers, booleans, null, and what is empty

@@ -32,5 +32,11 @@ def test_text_that_looks_like_something_else_stays_text(text: str) -> None:
     assert parser.safe_load(yaml.dump({text: text})) == {text: text}
 
 
+@pytest.mark.parametrize("code", [0x7F, 0x85, 0x9F, 0x2028, 0x2029, 0xFEFF, 0xFFFE, 0xFFFF])
+def test_what_json_leaves_as_it_is_and_yaml_does_not_is_escaped(code: int) -> None:
+    text = f"a {chr(code)} b"
+    assert parser.safe_load(yaml.dump({text: text})) == {text: text}
+
+
 def test_lines_of_text_stay_readable() -> None:
     assert yaml.dump({"a": "one\n\n  two\n"}) == "a: |2\n  one\n\n    two\n"
