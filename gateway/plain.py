@@ -273,9 +273,8 @@ def _form(method: str, rest: str, signature: str, now: float) -> _Form | None:
     if claim is not None and not headers.get("authorization") and not _is_signed_plainly(raw_query, target, claim):
         return None
     check_expected_owner(all_headers)
-    gist = (
-        _gist(method, manner, query, headers, claim.access_key if claim else None) if method in ("GET", "HEAD") else ""
-    )
+    access_key = claim.access_key if claim else None
+    gist = _gist(method, manner, query, headers, access_key) if method in ("GET", "HEAD") else ""
     return _Form(query, headers, all_headers, {}, claim, manner, gist)
 
 

@@ -80,7 +80,7 @@ class _Held(NamedTuple):
 class _Partition:
     created: int = 0  # in two rounds, since it was last thought about
     enough: int = field(default_factory=lambda: CREATIONS)
-    credit: int = 0  # as so many more count: those before it was thought about in vain, and some of the `served`
+    credit: int = 0  # keys that count beside these: created before a try in vain, or under the last reservation
     asking: asyncio.Task[None] | None = None
     held: _Held | None = None
     served: int = 0  # first writes under the last one that was
