@@ -26,7 +26,8 @@ from tests.sim.loop import run
 KEYS = 8
 WRITES = 6  # of each key, one after the other
 TOLD_S = 120.0
-REFUSES, FORGETS = 0.3, 0.15  # of its answers
+REFUSES, FORGETS = 0.3, 0.15  # of its answers,
+FLAKY_S = TOLD_S / 4  # ... for so long: pauses double with each failure in a row, so without an end no time is enough
 
 
 class FlakySender(Sender):
@@ -36,13 +37,15 @@ class FlakySender(Sender):
         super().__init__({"hook": Target("http://hook/")}, "r", clock)
         self._random = cluster.random
         self._taken = taken
+        self._flaky_until = cluster.loop.time() + FLAKY_S
 
     async def attempt(self, target: str, body: bytes, delivery_id: str) -> str:
         await asyncio.sleep(self._random.uniform(0, 0.05))
-        if self._random.random() < REFUSES:
+        is_flaky = asyncio.get_running_loop().time() < self._flaky_until
+        if is_flaky and self._random.random() < REFUSES:
             return "it answered 503"
         self._taken.append(json.loads(body)["Records"][0])
-        return "it did not answer" if self._random.random() < FORGETS else ""
+        return "it did not answer" if is_flaky and self._random.random() < FORGETS else ""
 
 
 def notifications(seed: int) -> list[str]:

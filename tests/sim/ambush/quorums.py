@@ -272,7 +272,7 @@ def withdrawn(seed: int) -> list[str]:
             random, network = cluster.random, cluster.network
             counters = [Counter(cluster, b"counter%d" % number) for number in range(8)]
             for counter in counters:
-                for engine in (1, 0, 1):  # so that nobody writes it in one round (INV-28)
+                for engine in (0, 1, 0):  # so that nobody writes it in one round (INV-28), or is refused by a copy
                     await counter.add(cluster.engines[engine])
             trio = [machine.name for machine in await owners(cluster, counters[0])]
             alone, middle, far = random.sample(trio, 3)
