@@ -3,7 +3,7 @@
 Decoding is exact. In the path a `+` is a `+`, and `//`, `.` and `..` are parts of the key. In the query a `+` is a
 space, as HTML forms write it. What is not UTF-8 after decoding is refused, never repaired.
 
-Not by urllib: it goes byte by byte in Python, which is a third of a small GET where the key is in a non-Latin script.
+Percent signs are not left to urllib: it goes byte by byte in Python, which is dear for keys in a non-Latin script.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _UNRESERVED_OR_SLASH_BYTES = bytes(code for code in range(128) if _UNRESERVED_OR
 _APART = b"\xff"  # in no UTF-8
 _FORMS = [b"%c\0\0" % code if code in _UNRESERVED_OR_SLASH_BYTES + _APART else b"%%%02X" % code for code in range(256)]
 _FIRST, _SECOND, _THIRD = map(bytes, zip(*_FORMS, strict=True))  # byte of each, as tables for `translate`
-_FEW = 8  # bytes to encode are, up to one in so many: then each kind of them is replaced alone
+_FEW = 8  # where at most one byte in so many needs encoding, a `replace` for each kind is the faster way
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")  # token, RFC 9110 section 5.6.2
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _MEMO = lru_cache(maxsize=1024)  # of the same few words that signatures bring with each request

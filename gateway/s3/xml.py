@@ -59,7 +59,7 @@ def _with_references(text: str) -> str:
 
 
 def _is_without(text: str, of_ascii: bytes) -> bool:
-    """... and without what is forbidden beyond ASCII. Several times as fast as to search for an expression."""
+    """It has none of these bytes, nor what is forbidden beyond ASCII. Several times as fast as an expression."""
     try:
         raw = text.encode()
     except UnicodeEncodeError:  # a surrogate
