@@ -235,11 +235,16 @@ class FragmentStore:
         return FragLocated(index.shards_of(self._rows.of_segments([segment]), segment)), b""
 
     async def list(self, request: FragList, payload: Buffer) -> _Answer:
-        self.check_partition(request.partition)
-        found, lengths, more = await asyncio.get_running_loop().run_in_executor(
-            None, index.list_partition, self._rows.whole(), request.partition, request.after, request.limit
-        )
-        return FragListed(b"".join(found), lengths, more), b""
+        for partition in (request.partition, *request.further):
+            self.check_partition(partition)
+        rows = self._rows.whole()
+
+        def read() -> FragListed:
+            found, lengths, more = index.list_partition(rows, request.partition, request.after, request.limit)
+            further = index.list_further(rows, request.further, len(found), request.limit)
+            return FragListed(b"".join(found), lengths, more, tuple(further))
+
+        return await asyncio.get_running_loop().run_in_executor(None, read), b""
 
     async def verify(self, request: FragVerify, payload: Buffer) -> _Answer:
         await self._trims.raise_to(request.epoch)

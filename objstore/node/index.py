@@ -140,6 +140,19 @@ def list_partition(kv: Scans, partition: int, after: bytes, limit: int) -> tuple
     return [key[2:] for key, _ in page], [_NUMBER.unpack(value)[0] for _, value in page], len(rows) > limit
 
 
+def list_further(kv: Scans, partitions: Iterable[int], taken: int, limit: int) -> Iterator[bytes]:
+    """All fragments of each of the first of these, while an answer that has `taken` stays within `limit`. None is
+    begun in its second half: partitions are about equal, so what is read there might not fit."""
+    for partition in partitions:
+        if 2 * taken >= limit:
+            return
+        found, _, more = list_partition(kv, partition, b"", limit - taken)
+        if more:
+            return
+        taken += len(found)
+        yield b"".join(found)
+
+
 def extents(kv: Scans) -> Iterator[Extent]:
     """Everything that lives in the volumes, in the order of the medium."""
     for key, value in rows_of(kv, EXTENT):

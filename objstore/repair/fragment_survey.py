@@ -18,7 +18,7 @@ from objstore.model.ids import NodeId
 from objstore.ports import Clock
 from objstore.repair.holdings import Holdings
 from objstore.repair.last_read import LastRead
-from objstore.repair.slices import give_way
+from objstore.repair.slices import give_way, my_turn
 from objstore.wire.fragments import FRAGMENT_CHANGE
 from objstore.wire.messages import FragChanged, FragChanges, FragList, FragListed, NodeStatsReply
 
@@ -26,6 +26,7 @@ log = logging.getLogger(__name__)
 
 WIDTH = 16  # calls in flight
 LIST_LIMIT = 8192
+NEIGHBOURS = 64  # partitions that a node is asked for at once: most lists are short, and a call costs more
 TAKEN_AT_ONCE = 500  # changes in a slice
 
 _Signature = tuple[int, int]  # of a partition on a node: the start of its process, and changes since
@@ -62,36 +63,29 @@ class FragmentSurvey:
         node did not tell all that was asked of it."""
         now = self._clock.monotonic()
         told = await self._hear(stats)
-        due: list[tuple[NodeId, int]] = []
+        due: dict[tuple[int, NodeId], list[int]] = {}
         behind = [node for node in stats if not (told.get(node) and node in self._level)]
         for node in behind:
             if not (node in self._looks or node in told or stats[node].fragments or self._holdings.has_notes(node)):
                 self._begin_empty(node, stats[node], partitions)
                 continue
-            found = self._due_on(node, _signatures(stats[node], partitions), told.get(node), needed, now)
-            due += [(node, partition) for partition in found]
+            for partition in self._due_on(node, _signatures(stats[node], partitions), told.get(node), needed, now):
+                due.setdefault((partition // NEIGHBOURS, node), []).append(partition)
             await give_way()
-        due.sort(key=lambda one: one[1])  # all nodes of a partition close together in time
-        missing = 0
 
-        async def one(what: tuple[NodeId, int]) -> None:
-            nonlocal missing
+        async def one(what: tuple[int, NodeId]) -> None:
+            node, left = what[1], due[what]
             try:
-                fragments = await self._list(*what)
+                while left:
+                    await self._read_first(node, left, now)
             except ObjstoreError as error:
-                log.debug("survey: fragments of partition %d on %s: %s", what[1], what[0], error)
-                missing += 1
-                return
-            self._holdings.set_list(*what, fragments)
-            self._listed.get(what[0], set()).add(what[1])
-            look = self._looks[what[0]][what[1]]
-            look.signature, look.at = look.seen, now
+                log.debug("survey: fragments of partition %d on %s: %s", left[0], node, error)
 
-        await in_parallel(WIDTH, due, one)
+        await in_parallel(WIDTH, sorted(due), one)  # all nodes of a partition close together in time
         for node, counters in stats.items():
             if node in self._level or all(look.rests for look in self._looks[node]):
                 self._level[node] = counters
-        return not missing
+        return not any(due.values())
 
     def _begin_empty(self, node: NodeId, stats: NodeStatsReply, partitions: int) -> None:
         """Of a node that is new here and holds nothing no list is read. What has come since `stats` shows in the
@@ -172,21 +166,30 @@ class FragmentSurvey:
                 return False
         return True
 
-    async def _list(self, node: NodeId, partition: int) -> bytes:
-        """Not older than what repair has noted."""
+    async def _read_first(self, node: NodeId, left: list[int], now: float) -> None:
+        """Of these partitions, and take them out. No list counts that may be older than what repair has noted."""
+        noted = {partition: self._holdings.notes(node, partition) for partition in left}
+        for partition, fragments in zip(noted, await self._lists(node, *left), strict=False):
+            await my_turn()
+            if noted[partition] == self._holdings.notes(node, partition):
+                left.remove(partition)
+                self._holdings.set_list(node, partition, fragments)
+                self._listed.get(node, set()).add(partition)
+                look = self._looks[node][partition]
+                look.signature, look.at = look.seen, now
+
+    async def _lists(self, node: NodeId, partition: int, *further: int) -> Sequence[bytes]:
+        """Of the first, and of as many behind it as come along."""
         if not self._calls.is_up(node):
             raise Unreachable(f"node {node} has fallen silent during this look")
+        pages: list[FragListed] = []
+        request = FragList(partition, b"", LIST_LIMIT, further)
         while True:
-            noted = self._holdings.notes(node, partition)
-            pages: list[bytes] = []
-            after, more = b"", True
-            while more:
-                request = FragList(partition, after, LIST_LIMIT)
-                page, _ = await ask(self._calls, node, request, FragListed, timeout_s=limits.RPC_TIMEOUT_S)
-                pages.append(page.fragments)
-                after, more = page.fragments[-21:], page.more and bool(page.fragments)
-            if noted == self._holdings.notes(node, partition):
-                return b"".join(pages)
+            page, _ = await ask(self._calls, node, request, FragListed, timeout_s=limits.RPC_TIMEOUT_S)
+            pages.append(page)
+            if not (page.more and page.fragments):
+                return [b"".join([one.fragments for one in pages]), *pages[0].further]
+            request = FragList(partition, page.fragments[-21:], LIST_LIMIT)
 
 
 def _signatures(stats: NodeStatsReply, partitions: int) -> list[_Signature]:

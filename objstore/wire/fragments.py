@@ -85,17 +85,20 @@ class FragLocated(Message, frozen=True):
 
 
 class FragList(Message, frozen=True):
-    """Fragments of a data partition in order, after one (b"" = from the start)."""
+    """Fragments of a data partition in order, after one (b"" = from the start).
+    `further`: partitions to be told whole behind it, as far as `limit` has room; earlier releases tell none."""
 
     partition: Partition
     after: Annotated[bytes, Meta(max_length=21)]
     limit: Annotated[int, Meta(ge=1, le=65536)]
+    further: Annotated[tuple[Partition, ...], Meta(max_length=1024)] = ()
 
 
 class FragListed(Message, frozen=True):
     fragments: bytes  # 21 bytes each
     lengths: list[int]
     more: bool
+    further: tuple[bytes, ...] = ()  # the fragments of the first of those partitions
 
 
 class FragChanges(Message, frozen=True):

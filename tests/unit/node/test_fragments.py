@@ -239,6 +239,25 @@ def test_locate_and_list_follow_what_is_held() -> None:
     with_node(check)
 
 
+@pytest.mark.parametrize(("limit", "told"), [(1, 0), (2, 0), (3, 1), (5, 1), (6, 2), (12, 2), (13, 3), (17, 4)])
+def test_further_partitions_are_told_whole_and_in_order_or_not_at_all(limit: int, told: int) -> None:
+    async def check(rig: Rig, node: NodeService) -> None:
+        held = {}
+        for partition, count in {P: 1, P + 2: 0, P + 1: 5, P - 1: 2, P + 3: 0}.items():
+            fragments = sorted(FragmentId(blob_in(partition, salt), 0, 0) for salt in range(count))
+            for fragment in fragments:
+                await ask(node, FragPut(partition, fragment.pack()), whole(fragment))
+            held[partition] = b"".join(fragment.pack() for fragment in fragments)
+        first, *further = held
+        page = await ask(node, FragList(first, b"", limit, tuple(further)))
+        assert isinstance(page, FragListed) and (page.fragments, page.more) == (held[first], False)
+        assert list(page.further) == [held[partition] for partition in further[:told]]
+        with pytest.raises(InvalidRequest):
+            await ask(node, FragList(first, b"", limit, (0xFFFF,)))
+
+    with_node(check)
+
+
 def test_delete_gives_the_space_back_and_ignores_the_unknown() -> None:
     async def check(rig: Rig, node: NodeService) -> None:
         fragments = [FragmentId(BLOB, 0, shard) for shard in range(3)]

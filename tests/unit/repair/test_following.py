@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
 from typing import Any
@@ -118,6 +118,7 @@ def test_lists_of_fragments_are_read_once_however_much_is_stored_meanwhile(monke
     monkeypatch.setattr(changed, "KEPT", 20)
     monkeypatch.setattr(following, "LISTEN_S", 0.1)
     monkeypatch.setattr(fragment_survey, "TAKEN_AT_ONCE", 7)
+    monkeypatch.setattr(fragment_survey, "NEIGHBOURS", 1)
 
     async def main() -> None:
         async with MappedCluster(23) as sim:
@@ -125,9 +126,9 @@ def test_lists_of_fragments_are_read_once_however_much_is_stored_meanwhile(monke
             for number in range(20):
                 await put(sim, f"old {number}", 40_000)
             looker, is_over = Looker(sim), False
-            read = looker.surveyor._fragments._list
+            read = looker.surveyor._fragments._lists
 
-            async def slowly(node: NodeId, partition: int) -> bytes:
+            async def slowly(node: NodeId, partition: int) -> Sequence[bytes]:
                 found = await read(node, partition)
                 await asyncio.sleep(2)
                 return found
@@ -139,7 +140,7 @@ def test_lists_of_fragments_are_read_once_however_much_is_stored_meanwhile(monke
                     await put(sim, f"k{number}", 40_000)
                     await asyncio.sleep(0.04)  # between two looks nobody listens
 
-            monkeypatch.setattr(looker.surveyor._fragments, "_list", slowly)
+            monkeypatch.setattr(looker.surveyor._fragments, "_lists", slowly)
             writer = asyncio.create_task(load())
             await looker.look(4)
             is_over = True

@@ -11,8 +11,8 @@ from objstore.engine.uploadstate import part_key
 from objstore.model.errors import ObjstoreError, Unreachable
 from objstore.model.ids import NodeId
 from objstore.model.records import Space
-from objstore.node import changed
-from objstore.repair import surveyor
+from objstore.node import changed, index
+from objstore.repair import fragment_survey, surveyor
 from objstore.repair.reading import read_record
 from objstore.repair.record import Record
 from objstore.repair.surveyor import Surveyor
@@ -20,6 +20,8 @@ from objstore.repair.tally import Harm
 from objstore.wire.messages import (
     FragDelete,
     FragErase,
+    FragList,
+    FragListed,
     NodeStats,
     RegDigests,
     RegPull,
@@ -66,6 +68,62 @@ def test_a_quiet_look_asks_for_counters_only_and_a_change_re_reads_only_its_part
             assert looker.inventory.tally.histogram == [0, 0, 0, 0, 0, 0, 31]
             assert not looker.calls.count["FragList"]
             assert not looker.calls.count["RegPull"] + looker.calls.count["RegRead"], "and which registers have changed"
+
+    run(main, 21)
+
+
+@pytest.mark.parametrize("limit", [1, 3, 8, 1000])
+@pytest.mark.parametrize("is_earlier_release", [False, True])
+def test_a_first_look_reads_many_lists_with_one_call(
+    limit: int, is_earlier_release: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fragment_survey, "LIST_LIMIT", limit)
+    if is_earlier_release:
+        monkeypatch.setattr(index, "list_further", lambda *_: ())
+
+    async def main() -> None:
+        async with MappedCluster(21) as sim:
+            await sim.engines[0].create_bucket("b")
+            for number in range(30):
+                await put(sim, f"k{number}", 40_000)
+            looker = Looker(sim)
+            await looker.look()
+            holdings, nodes = looker.inventory.holdings, looker.inventory.live
+            assert looker.surveyor.listed
+            assert {(node, one) for node in nodes for one in holdings.all_on(node)} == held_fragments(sim).keys()
+            assert (looker.calls.count["FragList"] == len(nodes)) is (limit == 1000 and not is_earlier_release)
+
+    run(main, 21)
+
+
+def test_a_list_that_came_along_does_not_undo_what_repair_has_stored_meanwhile() -> None:
+    async def main() -> None:
+        async with MappedCluster(21) as sim:
+            await sim.engines[0].create_bucket("b")
+            for number in range(8):
+                await put(sim, f"k{number}", 40_000)
+            looker = Looker(sim)
+            holdings, stored = looker.inventory.holdings, []
+
+            def as_before_repair(node: NodeId, request: Request) -> Reply | None:
+                if stored or not isinstance(request, FragList):
+                    return None
+                lists: dict[int, list[bytes]] = {one: [] for one in (request.partition, *request.further)}
+                for holder, one in sorted(held_fragments(sim)):
+                    if holder == node:
+                        lists[index.partition_of(one, len(lists))].append(one)
+                last = max(partition for partition, found in lists.items() if found)
+                assert last in request.further
+                stored.append(lists[last].pop())
+                holdings.note_stored(node, last, stored[0])
+                first, *further = map(b"".join, lists.values())
+                return FragListed(first, [], False, tuple(further))
+
+            looker.calls.instead = as_before_repair
+            await looker.look()
+            nodes = looker.inventory.live
+            assert {(node, one) for node in nodes for one in holdings.all_on(node)} == held_fragments(sim).keys()
+            assert looker.calls.count["FragList"] == len(nodes) + 1
 
     run(main, 21)
 
