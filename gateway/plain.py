@@ -34,6 +34,7 @@ from gateway.s3.owners import check_expected_owner
 from gateway.s3.reads import check_stranger
 from gateway.s3.router import route
 from gateway.s3.sigv4 import (
+    CLOUDFRONT_ID,
     TOKEN,
     TOKEN_IN_QUERY,
     Auth,
@@ -56,7 +57,7 @@ FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
 # SDKs number their calls, and some sign the number; proxies, CDNs and tracers add their marks. Nobody reads one.
 CALL_IDS: Final = (
     "amz-sdk-invocation-id", "x-request-id", "x-amzn-trace-id", "cf-ray", "x-real-ip", "traceparent", "tracestate",
-    "baggage", "sentry-trace", "x-datadog-trace-id", "x-datadog-parent-id", "x-datadog-tags",
+    "baggage", "sentry-trace", "x-datadog-trace-id", "x-datadog-parent-id", "x-datadog-tags", CLOUDFRONT_ID,
 )  # fmt: skip
 
 _WITH_BODY: Final = ("PUT", "POST")

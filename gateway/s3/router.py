@@ -17,13 +17,13 @@ from gateway.s3.checksums import ALGORITHMS, header_name
 from gateway.s3.errors import S3Error
 from gateway.s3.names import check_bucket_name, check_key
 from gateway.s3.operations import TABLE, Operation, Row, Scope, Support
-from gateway.s3.sigv4 import TOKEN
+from gateway.s3.sigv4 import CLOUDFRONT_ID, TOKEN
 from gateway.s3.target import Query, effective_headers, percent_decode
 
 # Implemented, or without an effect that could be missed.
 ACCEPTED_HEADERS = frozenset(
     (
-        "x-amz-cf-id",  # CloudFront numbers what it passes on
+        CLOUDFRONT_ID,
         "x-amz-checksum-algorithm",
         "x-amz-checksum-mode",
         "x-amz-checksum-type",

@@ -45,6 +45,7 @@ _OF_PRESIGNED = (
 )
 _OF_SIGNED_URLS = frozenset((ALGORITHM_PARAMETER, SIGNATURE, "X-Amz-Credential", "AWSAccessKeyId"))
 _MEMO_CHARS_MAX = 1024  # of an Authorization header
+CLOUDFRONT_ID = "x-amz-cf-id"  # added on the way, so no client can sign it; nobody reads it
 TOKEN = "x-amz-security-token"
 _CONTENT_SHA256 = "x-amz-content-sha256"
 TOKEN_IN_QUERY = "X-Amz-Security-Token"
@@ -428,6 +429,8 @@ def _check_signed_headers(claim: Claim, headers: Mapping[str, str]) -> None:
     unsigned = [name for name in headers if name.startswith("x-amz-") and name not in claim.signed_headers]
     if _CONTENT_SHA256 in unsigned and headers[_CONTENT_SHA256] == claim.payload:
         unsigned.remove(_CONTENT_SHA256)  # its value is signed in any case, as the last line of the canonical request
+    if CLOUDFRONT_ID in unsigned:
+        unsigned.remove(CLOUDFRONT_ID)
     if "host" not in claim.signed_headers:
         unsigned.insert(0, "host")
     if unsigned:

@@ -192,6 +192,12 @@ def test_an_unsigned_amz_header_is_refused_by_name(name: str) -> None:
     assert (error.code, error.extra) == ("AccessDenied", {"HeadersNotSigned": name})
 
 
+def test_the_mark_of_cloudfront_needs_no_signature_and_covers_no_other_header() -> None:
+    check("GET", "/b/k", signed(unsigned={"x-amz-cf-id": "5Zxa=="}))
+    error = refused("GET", "/b/k", signed(unsigned={"x-amz-cf-id": "5Zxa==", "x-amz-cf-id2": "x"}))
+    assert error.extra == {"HeadersNotSigned": "x-amz-cf-id2"}
+
+
 def test_the_hash_of_the_body_needs_no_place_among_the_signed_headers() -> None:
     few = {"host": HOST, "x-amz-date": DATE}
     claim = authorization("host;x-amz-date", Signer().signature("GET", "/b/k", [], few, EMPTY_SHA256))
