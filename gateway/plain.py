@@ -1,9 +1,9 @@
 """Plain requests: those that come by the thousand (`OPERATIONS`, preflights), read and authenticated without parser.
 
-Plain is a whole head of HTTP/1.1 or 1.0 in visible ASCII, with no header twice and none that bears on body or
-connection, but for one word in `Connection`, and the length and the `Expect` of a PUT or POST: what every parser reads
-alike. Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests (`gateway.app`),
-by the same functions.
+Plain is a whole head of HTTP/1.1 or 1.0 in visible ASCII, with no header twice (but `X-Forwarded-For`) and none that
+bears on body or connection, but for one word in `Connection`, and the length and the `Expect` of a PUT or POST: what
+every parser reads alike. Nothing is refused here: whatever is not plain, or not in order, takes the way of all requests
+(`gateway.app`), by the same functions.
 
 Requests that one client has signed in one second often differ only in path, signature, ids of the call, range,
 conditions, whom a proxy names, and the referer, in which Hadoop describes each call. All else, their *form*, is read
@@ -54,10 +54,11 @@ OPERATIONS: Final = (
     Operation.CREATE_MULTIPART_UPLOAD, Operation.COMPLETE_MULTIPART_UPLOAD, Operation.ABORT_MULTIPART_UPLOAD,
 )  # fmt: skip
 FORMS_MAX: Final = 1024  # some 3 KB each, 35 at most
-# SDKs number their calls, and some sign the number; proxies, CDNs and tracers add their marks. Nobody reads one.
+# SDKs number their calls, and some sign the number; proxies, CDNs and tracers add their marks, browsers their
+# cookies. Nobody reads one.
 CALL_IDS: Final = (
     "amz-sdk-invocation-id", "x-request-id", "x-amzn-trace-id", "cf-ray", "x-real-ip", "traceparent", "tracestate",
-    "baggage", "sentry-trace", "x-datadog-trace-id", "x-datadog-parent-id", "x-datadog-tags", CLOUDFRONT_ID,
+    "baggage", "sentry-trace", "x-datadog-trace-id", "x-datadog-parent-id", "x-datadog-tags", CLOUDFRONT_ID, "cookie",
 )  # fmt: skip
 
 _WITH_BODY: Final = ("PUT", "POST")
@@ -240,7 +241,8 @@ def _apart(rest: str, of_its_own: re.Pattern[str]) -> tuple[str, dict[str, str]]
     """With gaps for what is its own; and that, by header."""
     pieces, own = of_its_own.split(rest), {}
     for at in range(1, len(pieces), 3):
-        own[name := pieces[at].lower()] = pieces[at + 1]
+        name = pieces[at].lower()
+        own[name] = f"{own[name]},{pieces[at + 1]}" if name in own else pieces[at + 1]
         pieces[at], pieces[at + 1] = f"\r\n{pieces[at]}: ", _GAPS.get(name, "-")
     return "".join(pieces), own
 
@@ -310,7 +312,9 @@ _shared_head = lru_cache(maxsize=64)(_head)  # a page asks the same of each of i
 def _headers(method: str, block: str) -> dict[str, str] | None:
     lines = [line.partition(": ") for line in block[2:].split("\r\n")]
     headers = {name.lower(): value.rstrip() for name, _, value in lines}
-    if len(headers) < len(lines) or "host" not in headers or not _NOT_PLAIN.isdisjoint(headers):
+    # HAProxy adds a line of its own to that of a proxy before it. As gaps they are joined by `_apart`.
+    proxies = [(name.lower(), value) for name, _, value in lines].count(("x-forwarded-for", "-"))
+    if len(headers) + max(0, proxies - 1) < len(lines) or "host" not in headers or not _NOT_PLAIN.isdisjoint(headers):
         return None
     if "expect" in headers and (method not in _WITH_BODY or headers["expect"].lower() != "100-continue"):
         return None

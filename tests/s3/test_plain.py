@@ -122,6 +122,22 @@ def test_ranges_etags_and_clients_of_a_proxy_share_a_form(world: World, monkeypa
     assert fetch(url, **{"Range": "bytes=0-0", "If-None-Match": etag, "X-Forwarded-For": "::3, ::4"}) == (304, b"")
 
 
+@pytest.mark.parametrize(
+    ("more", "whom"),
+    [
+        ("X-Forwarded-For: a, b\r\nAccept: */*\r\nx-forwarded-for: c\r\n\r\n", "a, b,c"),
+        ("X-Forwarded-For: a\r\nX-Forwarded-For: - \r\n\r\n", None),
+        ("X-Forwarded-For: a\r\nX-Forwarded-For: b  c\r\nX-Forwarded-For: d\r\n\r\n", None),
+        ("X-Forwarded-For: a\r\nX-Forwarded-For: b\r\nRange: bytes=0-\r\nRange: bytes=0-\r\n\r\n", None),
+        ("X-Forwarded-For: a\r\n\r\nX-Forwarded-For: b\r\n", None),
+    ],
+)
+def test_only_proxies_may_send_a_header_twice(more: str, whom: str | None) -> None:
+    head = f"GET /mine/x HTTP/1.1\r\nHost: here\r\n{more}".encode()
+    said = plain.PlainRequests(Callers({}, None), None).read(head, time.time())
+    assert (said and said.headers["x-forwarded-for"]) == whom
+
+
 def test_referers_and_dates_share_a_form_and_no_gist() -> None:
     reads = plain.PlainRequests(Callers({}, None), None)
     lines = [f"Accept-Encoding: \r\nReferer: {a}\r\nIf-Modified-Since: {b}\r\n" for a in "ab" for b in "12"]
@@ -332,6 +348,7 @@ PIECES = (
     *(b"\r\nContent-Length: 1", b"\r\nTransfer-Encoding: chunked", b"\r\nConnection: close", b"\r\nHost: there"),
     *(b"\r\nProxy-Connection: close", b"\r\nx-amz-acl: private", b"\r\namz-sdk-invocation-id: 7"),
     *(b"\r\nRange: bytes=2-3", b"\r\nRANGE: -", b'\r\nIf-Match: "a"', b'\r\nif-none-match: "Signature=", *'),
+    *(b"\r\nX-Forwarded-For: ::1", b"\r\nx-forwarded-for: a, b\r\nX-Forwarded-For: c", b"\r\nCookie: a=Signature="),
     *(b"&prefix=Signature=", b"&uploadId=%", b"?marker=", b"&partNumber=1"),
     *(b"%26acl", b"%2b", b"&Expires=1", b"&AWSAccessKeyId=a"),
     *(b"\r\nAccept-Encoding: ", b"\r\nAccept-Encoding:  ", b"\r\nReferer: a?Signature=", b"\r\nIf-Range: a b"),

@@ -77,6 +77,11 @@ def test_an_address_in_a_resource_counts_as_well(rig: Rig, far: Rig) -> None:
     [
         ({"Bool": {"aws:SecureTransport": "true"}}, "X-Forwarded-Proto: https", "X-Forwarded-Proto: http"),
         ({"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}}, "X-Forwarded-For: 10.0.0.7", "X-Forwarded-For: 11.0.0.7"),
+        (
+            {"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}},
+            "X-Forwarded-For: 10.0.0.7\r\nAccept: */*\r\nx-forwarded-for: 127.0.0.1",
+            "X-Forwarded-For: 10.0.0.7\r\nAccept: */*\r\nx-forwarded-for: 11.0.0.7",
+        ),
     ],
 )
 def test_only_a_proxy_of_ours_is_believed(rig: Rig, far: Rig, condition: Any, good: str, bad: str) -> None:
