@@ -58,7 +58,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         default=haproxy.BODY_BYTES_MAX,
         metavar="SIZE",
         help="of haproxy: a PUT up to so long is sent to another gateway when its own breaks (default 256KiB); "
-        "each request in flight may cost it twice as much memory",
+        "each request in flight may cost it twice as much memory, and small ones are slower the more it is",
     )
     output.add_argument("--role", choices=("coordinator", "node", "repairer", "gateway"), help="of the systemd unit")
     output.add_argument("--image", metavar="NAME", help="of the containers")

@@ -1,8 +1,8 @@
 """HAProxy in front of the gateways: who is ready, what may be sent to another gateway when one is gone.
 
 A request whose gateway broke before it answered is sent again if HAProxy still has all of it (its body is at most
-`body_max`) and if a repetition is what any SDK would do by itself: reads, and writes without a condition. POST and
-conditional writes are repeated only when no gateway has seen them.
+`body_max`) and if a repetition is what any SDK would do by itself: reads, and writes without a condition. POST,
+conditional writes, appends and renames without a token are repeated only when no gateway has seen them.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ BODY_BYTES_MAX = 256 << 10
 HEADER_BYTES = 16 << 10
 
 _TEMPLATE = """\
+# Start HAProxy 2.6 with -dMglobal: else it makes its buffers anew, and small reads take three times as long.
 global
     log stderr format raw local0 notice
     tune.bufsize {buffer}          # of each request in flight, twice
@@ -43,12 +44,17 @@ backend gateways
     balance leastconn
     # What fits the buffer is sent again when its gateway breaks: wait until all of it is here. Longer bodies stream.
     acl small req.hdr_val(content-length) le {body}
+    acl small req.hdr_val(x-amz-decoded-content-length) le {body}  # over TLS boto3 and the AWS CLI tell no other
     http-request wait-for-body time 30s if METH_PUT small
     # Its client was told to go on; a gateway that says so too could not be left any more. Not where it is signed.
     http-request del-header expect if METH_PUT small !{{ req.fhdr(authorization) -m sub -i expect }}
     # ... but not what could show that it was done twice.
     http-request disable-l7-retry if METH_POST
     http-request disable-l7-retry if {{ req.hdr(if-match) -m found }} || {{ req.hdr(if-none-match) -m found }}
+    acl appends req.hdr(x-amz-write-offset-bytes) -m found
+    acl appends query -m sub -i x-amz-write-offset-bytes=
+    http-request disable-l7-retry if appends
+    http-request disable-l7-retry if {{ query -m sub renameObject }} !{{ req.hdr(x-amz-client-token) -m found }}
     option httpchk
     http-check send meth GET uri {ready} ver HTTP/1.1 hdr Host gateway
     http-check expect status 200
