@@ -239,7 +239,8 @@ def _without_places(common: str, places: re.Pattern[str]) -> tuple[str, Query | 
 
 def _apart(rest: str, of_its_own: re.Pattern[str]) -> tuple[str, dict[str, str]]:
     """With gaps for what is its own; and that, by header."""
-    pieces, own = of_its_own.split(rest), {}
+    pieces = of_its_own.split(rest)
+    own: dict[str, str] = {}
     for at in range(1, len(pieces), 3):
         name = pieces[at].lower()
         own[name] = f"{own[name]},{pieces[at + 1]}" if name in own else pieces[at + 1]
