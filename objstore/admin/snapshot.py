@@ -201,7 +201,7 @@ def _reasons(
     reasons = _recovery_reasons(seen, cluster_map)
     if not reasons and (waits_for := _unregistered(seen, cluster_map)):
         return [Reason("CLUSTER_FORMING", f"the cluster is starting: {waits_for}")]
-    reasons += _node_reasons(nodes, cluster_map, seen.refusals, index_is_lost=bool(reasons))
+    reasons += _node_reasons(nodes, cluster_map, seen, index_is_lost=bool(reasons))
     reasons += _gateway_reasons(gateways, local=seen.local)
     reasons += _link_reasons((*seen.gateways, *seen.repairers), nodes)
     if cluster_map.next is not None:
@@ -264,7 +264,7 @@ def _recovery_reasons(seen: Observation, cluster_map: ClusterMap) -> list[Reason
 
 
 def _node_reasons(
-    nodes: list[NodeStatus], cluster_map: ClusterMap, refusals: Mapping[str, str], *, index_is_lost: bool
+    nodes: list[NodeStatus], cluster_map: ClusterMap, seen: Observation, *, index_is_lost: bool
 ) -> list[Reason]:
     """`index_is_lost`: it was said already why nothing works, and of which nodes."""
     reasons = []
@@ -275,10 +275,9 @@ def _node_reasons(
             text = f"{where} is back without its metadata index: an empty spare, until the old one is given up"
             if not index_is_lost:
                 reasons.append(Reason("NODE_DOWN", text, "objstore repair now"))
-        elif node.state == "down" and node.address in refusals:
-            reasons.append(
-                Reason("NODE_DOWN", f"{where} does not answer: {refusals[node.address]}", "objstore health NODE_DOWN")
-            )
+        elif node.state == "down" and node.address in seen.refusals:
+            text = f"{where} does not answer: {seen.refusals[node.address]}"
+            reasons.append(Reason("NODE_DOWN", text, "objstore health NODE_DOWN"))
         elif node.state == "down":
             text = f"{where} does not answer" if node.address else f"{where} has gone silent: its lease has ended"
             reasons.append(Reason("NODE_DOWN", text, f"objstore chaos start {node.name}"))
@@ -288,6 +287,8 @@ def _node_reasons(
         elif node.state == "out" and node.name in spares:
             text = f"{where} was given up; the one that now has its name is another, empty node: a spare"
             reasons.append(Reason("NODE_OUT", text))
+        elif node.state == "out" and seen.probes.get(node.address) == "answers":
+            reasons.append(Reason("NODE_OUT", f"{where} is back; it counts again once it has stayed a while"))
         elif node.state == "out" and not node.share:
             text = f"{where} was drained, and does not answer; gone for good?"
             reasons.append(Reason("NODE_OUT", text, f"objstore node remove {node.name}"))

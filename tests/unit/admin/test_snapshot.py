@@ -387,6 +387,17 @@ def test_who_misses_the_same_nodes_is_named_together_and_nodes_that_are_down_are
     assert reason.text == "g1 g2 g10 do not reach n3 n4, from here they answer: silence"
 
 
+@pytest.mark.parametrize(("probe", "advice"), [("answers", "node list"), ("refused", "chaos start n3")])
+def test_nobody_is_told_to_start_a_node_that_was_given_up_and_runs_again(probe: Probe, advice: str) -> None:
+    given_up = with_map(current=View(1, LAYOUT, (IDS[2],)))
+    [reason] = build(changed(given_up, probes=with_probe(probe, 2).probes)).reasons
+    assert (reason.code, reason.next, "is back;" in reason.text) == (
+        "NODE_OUT",
+        f"objstore {advice}",
+        probe == "answers",
+    )
+
+
 def test_why_a_node_that_may_live_does_not_answer_is_said() -> None:
     status = build(changed(with_probe("refused", 2), refusals={"host:7002": "the cluster secrets differ"}))
     assert [reason.text for reason in status.reasons] == ["n3 (zone z2) does not answer: the cluster secrets differ"]
