@@ -21,6 +21,7 @@ from typing import NamedTuple
 from gateway.s3.errors import S3Error
 from gateway.s3.operations import TABLE
 from gateway.s3.sigv4 import (
+    CLOUDFRONT_ID,
     DATE_FORMAT,
     TOKEN,
     Auth,
@@ -152,8 +153,8 @@ def string_to_sign(method: str, target: Target, headers: Mapping[str, str], date
 
 
 def amz_headers(headers: Mapping[str, str], query: Query) -> dict[str, str]:
-    """Those that came, and those that stand in the query of a presigned URL."""
-    found = {name: value for name, value in headers.items() if name.startswith("x-amz-")}
+    """Those that the client has sent, and those that stand in the query of a presigned URL."""
+    found = {name: value for name, value in headers.items() if name.startswith("x-amz-") and name != CLOUDFRONT_ID}
     for name, value in query.pairs:
         if name.lower().startswith("x-amz-"):
             found.setdefault(name.lower(), value)

@@ -45,7 +45,7 @@ backend gateways
     # What fits the buffer is sent again when its gateway breaks: wait until all of it is here. Longer bodies stream.
     acl small req.hdr_val(content-length) le {body}
     acl small req.hdr_val(x-amz-decoded-content-length) le {body}  # over TLS boto3 and the AWS CLI tell no other
-    http-request wait-for-body time 30s if METH_PUT small
+    http-request wait-for-body time 5m if METH_PUT small
     # Its client was told to go on; a gateway that says so too could not be left any more. Not where it is signed.
     http-request del-header expect if METH_PUT small !{{ req.fhdr(authorization) -m sub -i expect }}
     # ... but not what could show that it was done twice.
@@ -54,7 +54,7 @@ backend gateways
     acl appends req.hdr(x-amz-write-offset-bytes) -m found
     acl appends query -m sub -i x-amz-write-offset-bytes=
     http-request disable-l7-retry if appends
-    http-request disable-l7-retry if {{ query -m sub renameObject }} !{{ req.hdr(x-amz-client-token) -m found }}
+    http-request disable-l7-retry if {{ query -m sub renameObject }} !{{ req.hdr(x-amz-client-token) -m len gt 0 }}
     option httpchk
     http-check send meth GET uri {ready} ver HTTP/1.1 hdr Host gateway
     http-check expect status 200

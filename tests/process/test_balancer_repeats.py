@@ -56,6 +56,7 @@ STREAMED = {"Transfer-Encoding": "chunked", "Expect": "100-continue", "x-amz-dec
         ("DELETE", "/b/deleted", {}, True),
         ("PUT", "/b/token?renameObject", {"x-amz-rename-source": "a", "x-amz-client-token": "t"}, True),
         ("PUT", "/b/renamed?renameObject", {"x-amz-rename-source": "a"}, False),
+        ("PUT", "/b/empty?renameObject", {"x-amz-rename-source": "a", "x-amz-client-token": ""}, False),
         ("PUT", "/b/created", {"If-None-Match": "*"}, False),
         ("PUT", "/b/appended", {"x-amz-write-offset-bytes": "3"}, False),
         ("PUT", "/b/both", {**STREAMED, "x-amz-write-offset-bytes": "3"}, False),
@@ -63,10 +64,11 @@ STREAMED = {"Transfer-Encoding": "chunked", "Expect": "100-continue", "x-amz-dec
         ("POST", "/b/begun?uploads", {}, False),
     ],
 )
-def test_only_what_cannot_be_refused_for_its_first_time_is_sent_again(
+def test_writes_are_sent_again_but_not_those_that_depend_on_what_is_there(
     front: str, method: str, target: str, headers: dict[str, str], is_repeated: bool
 ) -> None:
     with closing(http.client.HTTPConnection(front, timeout=20)) as connection:
-        connection.request(method, target, b"abc", headers, encode_chunked=True)
+        body = b"abc" if method == "PUT" else None  # HAProxy waits for no other: it would be a race
+        connection.request(method, target, body, headers, encode_chunked=True)
         status = connection.getresponse().status
     assert (status, seen[target]) == ((200, 2) if is_repeated else (502, 1))

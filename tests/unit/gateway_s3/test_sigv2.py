@@ -135,6 +135,12 @@ def test_a_sub_resource_that_is_not_signed_is_refused(make: Callable[..., Sent],
     assert found.code == "InvalidRequest" and "AWS4-HMAC-SHA256" in found.message
 
 
+@pytest.mark.parametrize("make", [signed, presigned])
+def test_the_mark_of_cloudfront_is_not_signed(make: Callable[..., Sent]) -> None:
+    one = make()
+    assert one._replace(headers={**one.headers, "X-Amz-Cf-Id": "5Zxa=="}).verify(now_of(one)).access_key
+
+
 def test_a_url_ends() -> None:
     one = presigned()
     assert refused(one, now_of(one) + 61).message.startswith("Request has expired")
