@@ -139,6 +139,8 @@ def _hint(row: NodeRow, members: Collection[str]) -> str:
             return f"{row.name} is empty: objstore node remove {row.name}"
         case "gone":
             return f"{row.name} does not run and has no share: objstore node remove {row.name}"
+        case "out" if row.address:  # it has a lease
+            return f"{row.name} is back; it counts again once it has stayed a while"
         case "out":
             return f"{row.name} was given up; gone for good? objstore node replace {row.name} NEW, or node remove"
         case _:

@@ -88,6 +88,14 @@ def test_a_node_that_came_back_empty_is_not_to_be_added_beside_its_old_self() ->
     assert not any("node add" in line for line in lines) and "objstore repair now" in lines[-1]
 
 
+@pytest.mark.parametrize("runs", [False, True])
+def test_a_node_that_was_given_up_is_not_to_be_replaced_while_it_runs(runs: bool) -> None:
+    leases = {IDS[0]: NodeLease(IDS[0], "n1", "z", "h:1", 1000, 100, 900, 0, "1")} if runs else {}
+    given_up = msgspec.structs.replace(MAP, current=View(2, MAP.current.layout, IDS[:1]))
+    hint = describe_nodes(list_nodes(Outlook(given_up, leases, None, 1, 0, None), leases))[-1]
+    assert ("n1 is back" if runs else "node replace n1") in hint
+
+
 def test_what_a_drained_node_holds_is_not_called_nothing_before_that_is_known() -> None:
     assert _emptied("n2", 1).endswith("1 fragment left") and "-1" not in _emptied("n2", -1)
     assert "not known yet" in _end((("n2", -1),))[1]
