@@ -31,6 +31,7 @@ SMALL_DELETE_BYTES_MAX: Final = 1 * KIB  # of the document that names the keys
 DELETES_AT_ONCE: Final = 128  # of one request: they share messages and syncs, and take a third less CPU than with 32
 _ENTRY_BYTES_MIN: Final = len("<Object><Key>k</Key></Object>")
 AIM_S: Final = 0.75  # a quarter of the time that a node has for a write
+GRACE_TURNS: Final = 32  # of the event loop, in each of which a quick client hands over all that its socket holds
 
 
 class Rules(NamedTuple):
@@ -134,7 +135,7 @@ class Ticket:
         self._line = line
         self._since: float | None = None  # when the present piece of work began, by the clock of the loop
         self._lapsed_at: int | None = None  # moves of the line, when it stood still
-        self._lapse: asyncio.TimerHandle | None = None
+        self._lapse: asyncio.Handle | None = None
 
     def __enter__(self) -> Ticket:
         return self
@@ -167,9 +168,17 @@ class Ticket:
         return self.is_held
 
     async def borrow(self, for_s: float) -> None:
-        """For who is going to wait for a client before he takes it. It lapses so long after, whatever others do."""
+        """For who is going to wait for a client before he takes it. It lapses so long after, whatever others do,
+        and GRACE_TURNS later. These take no time unless the process is busy; then all clients look slow, and to let in
+        more would make them slower still, until every one that waits has a window in memory."""
         await self._wait(again=False, borrows=True)
-        self._lapse = asyncio.get_running_loop().call_later(for_s, self.give_back)
+        self._lapse = asyncio.get_running_loop().call_later(for_s, self._lapse_in, GRACE_TURNS)
+
+    def _lapse_in(self, turns: int) -> None:
+        if turns:
+            self._lapse = asyncio.get_running_loop().call_soon(self._lapse_in, turns - 1)
+        else:
+            self.give_back()
 
     def hold(self, *, borrowed: bool) -> None:
         """By its line."""

@@ -113,7 +113,7 @@ class BlobWriter:
             for windows in writer.windows(lambda: WIDE_BYTES // self._writing):
                 had_turn, began = ticket.is_held, now()
                 await body.fill(windows.cells)
-                is_quick = now() - began < CLIENT_S
+                is_quick = ticket.is_held or now() - began < CLIENT_S
                 await ticket.take(again=had_turn)
                 await writer.add(windows, digest)
                 if windows.is_last:

@@ -193,6 +193,31 @@ def test_uploads_that_were_slow_once_do_not_pass_new_ones(short_lines: None) -> 
     with_cluster(case)
 
 
+@pytest.mark.parametrize("size", [SMALL, LARGE])
+def test_a_busy_process_takes_no_quick_client_for_a_slow_one(short_lines: None, size: int) -> None:
+    """Else it lets in all that wait, each with a window of memory."""
+
+    async def case(sim: SimCluster) -> None:
+        filling: set[int] = set()
+        most = 0
+
+        async def piece_by_piece(number: int) -> AsyncIterator[bytes]:
+            nonlocal most
+            for begin in range(0, size, WINDOW):
+                filling.add(number)
+                most = max(most, len(filling))
+                for _ in range(16):
+                    sim.loop._now += writing.CLIENT_S / 32  # it is the taking that takes the time
+                    await asyncio.sleep(0)
+                filling.remove(number)
+                yield bytes(min(WINDOW, size - begin))
+
+        await asyncio.gather(*[sim.engines[0].put_object("b", str(n), piece_by_piece(n), size, {}) for n in range(16)])
+        assert most == 4
+
+    with_cluster(case)
+
+
 def test_requests_that_lack_nodes_do_not_hold_up_the_line(short_lines: None) -> None:
     async def case(sim: SimCluster) -> None:
         engine, loop = sim.engines[0], asyncio.get_running_loop()
