@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime
@@ -39,6 +40,22 @@ def set_up(format: str, level: str, node: str, stream: TextIO | None = None) -> 
     _leave_out_what_is_not_shown()
 
 
+def _is_journal(stream: TextIO) -> bool:
+    """Source: $JOURNAL_STREAM in systemd.exec(5)."""
+    try:
+        file = os.fstat(stream.fileno())
+    except (OSError, ValueError):
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{file.st_dev}:{file.st_ino}"
+
+
+def _with_priority(text: str, level: int) -> str:
+    """Source: sd-daemon(3). The journal limits the rate of each priority apart, and a busy gateway uses up that of
+    lines without one in seconds."""
+    mark = "<3>" if level >= logging.ERROR else "<4>" if level >= logging.WARNING else ""
+    return mark + text.replace("\n", "\n" + mark)
+
+
 def _leave_out_what_is_not_shown() -> None:
     """Half of the cost of a line is to find out who wrote it, and in which thread ("Optimization" in the documentation
     of logging)."""
@@ -51,6 +68,7 @@ class Lines(logging.Handler):
     def __init__(self, stream: TextIO) -> None:
         super().__init__()
         self._stream = stream
+        self._is_journal = _is_journal(stream)
         self._waiting: list[str | Line] = []
         self._written_at = float("-inf")  # by the clock of the loop
 
@@ -70,7 +88,8 @@ class Lines(logging.Handler):
 
     def _text(self, record: logging.LogRecord) -> str:
         try:
-            return self.format(record)
+            text = self.format(record)
+            return _with_priority(text, record.levelno) if self._is_journal else text
         except Exception:  # noqa: BLE001  as every handler of logging does: what logs must not fail by it
             self.handleError(record)
             return ""

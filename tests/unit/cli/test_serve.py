@@ -7,10 +7,12 @@ import asyncio
 import io
 import json
 import logging
+import os
 import platform
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -132,6 +134,20 @@ def test_logs_are_json_unless_they_go_to_a_terminal(monkeypatch: pytest.MonkeyPa
     finally:
         logging.captureWarnings(False)
         logging.basicConfig(handlers=before, force=True, level=level)
+
+
+@pytest.mark.parametrize("is_journal", [False, True])
+def test_the_journal_is_told_which_lines_are_warnings_and_errors(
+    is_journal: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (tmp_path / "stderr").open("w") as stream:
+        file = os.fstat(stream.fileno())
+        monkeypatch.setenv("JOURNAL_STREAM", f"{file.st_dev}:{file.st_ino if is_journal else 0}")
+        handler = logging_lines.Lines(stream)
+        for level, text in ((logging.INFO, "a"), (logging.WARNING, "b"), (logging.CRITICAL, "c\nd")):
+            handler.handle(logging.makeLogRecord({"levelno": level, "msg": text}))
+    expected = "a <4>b <3>c <3>d" if is_journal else "a b c d"
+    assert (tmp_path / "stderr").read_text().splitlines() == expected.split()
 
 
 class _Writes(io.StringIO):
