@@ -19,6 +19,8 @@ REPAIRERS = ("r1", "r2")
 COORDINATOR = "c1"
 BALANCER = "balancer"
 _NODE_STOP_S = 15
+# A gateway writes a line for each request. By default Docker keeps all, and a process stands still while it takes none.
+_LOGGING = {"driver": "local", "options": {"mode": "non-blocking", "max-buffer-size": "8m"}}
 _NOTES = (
     "Needs Compose 2.23.1 or newer. The image, made in the folder that holds pyproject.toml:",
     "  objstore config print image | docker build --tag {image} --file - .",
@@ -87,6 +89,7 @@ def _service(site: Site, role: str, name: str, *, stop_s: int) -> dict[str, Any]
         "security_opt": ["no-new-privileges:true"],
         "restart": "unless-stopped",
         "stop_grace_period": f"{stop_s}s",
+        "logging": _LOGGING,
     }
 
 
@@ -98,6 +101,7 @@ def _balancer(site: Site) -> dict[str, Any]:
         "ports": [f"127.0.0.1:{port}:{port}"],
         "depends_on": {name: {"condition": "service_healthy"} for name in GATEWAYS},
         "restart": "unless-stopped",
+        "logging": _LOGGING,
     }
 
 

@@ -25,6 +25,13 @@ FILES_SECRET, FILES = "objstore-files", "/run/objstore"
 _READABLE_BY_GROUP = 0o440
 _PART, _INSTANCE, _NAME = ("app.kubernetes.io/component", "app.kubernetes.io/instance", "app.kubernetes.io/name")
 _START_S = 24 * 3600  # a node may read its whole index before it listens
+# To begin with. A pod that asks for nothing gets next to no CPU beside a busy one: its heartbeats fail.
+_REQUESTS = {
+    "coordinator": {"cpu": "100m", "memory": "128Mi"},
+    "node": {"cpu": "250m", "memory": "256Mi"},
+    "repairer": {"cpu": "100m", "memory": "256Mi"},
+    "gateway": {"cpu": "500m", "memory": "1Gi"},
+}
 _NODE_STOP_S = 330  # of which preStop may take 300
 _WAIT_OK = "for i in $(seq 60); do objstore health --maintenance {name} && exit 0; sleep 5; done; exit 0"
 _NOTES = (
@@ -165,6 +172,7 @@ def _container(site: Site, role: str, selector: dict[str, str]) -> dict[str, Any
         "image": site.image,
         "args": containers.arguments(site, role, name="$(POD)", advertise=advertise),
         "env": _environment(site, role, selector),
+        "resources": {"requests": _REQUESTS[role]},
         "volumeMounts": mounts,
         "securityContext": {
             "readOnlyRootFilesystem": True,
@@ -189,6 +197,7 @@ def _container(site: Site, role: str, selector: dict[str, str]) -> dict[str, Any
         }
         container["livenessProbe"] = {
             "httpGet": {"path": "/_objstore/health/live", "port": port},
+            "timeoutSeconds": 5,
             "periodSeconds": 10,
             "failureThreshold": 6,
         }

@@ -227,6 +227,7 @@ def test_compose_starts_what_a_cluster_needs(site: Site) -> None:
     services = found["services"]
     assert list(services) == ["c1", *(f"n{i}" for i in range(1, 8)), "r1", "r2", "g1", "g2", "balancer"]
     for name, service in services.items():
+        assert service["logging"]["options"]["mode"] == "non-blocking"
         if name != "balancer":
             check_arguments(service["command"])
             check_environment(service["environment"])
@@ -323,6 +324,7 @@ def test_every_pod_of_kubernetes_has_right_arguments_and_settings(site: Site) ->
         variables = {one["name"]: one.get("value", "from-elsewhere") for one in container["env"]}
         assert variables.pop("POD") == "from-elsewhere"
         check_environment(variables)
+        assert container["resources"]["requests"].keys() == {"cpu", "memory"}
         mounted = {mount["name"] for mount in container["volumeMounts"]}
         claimed = {claim["metadata"]["name"] for claim in spec.get("volumeClaimTemplates", [])}
         assert mounted == {volume["name"] for volume in template["spec"]["volumes"]} | claimed
