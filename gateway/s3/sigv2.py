@@ -130,6 +130,9 @@ def check_claim(method: str, target: Target, headers: Mapping[str, str], claim: 
     given = claim.signature.encode("utf-8", "surrogateescape")
     made = [base64.b64encode(hmac.digest(secret.encode(), one, "sha1")) for one in texts]
     if not any([hmac.compare_digest(one, given) for one in made]):
+        if CLOUDFRONT_ID in headers:
+            as_sent = {name: value for name, value in headers.items() if name != CLOUDFRONT_ID}
+            return check_claim(method, target, as_sent, claim, secret)
         extra = {
             "AWSAccessKeyId": claim.access_key,
             "StringToSign": text.decode("utf-8", "surrogateescape"),
@@ -153,8 +156,8 @@ def string_to_sign(method: str, target: Target, headers: Mapping[str, str], date
 
 
 def amz_headers(headers: Mapping[str, str], query: Query) -> dict[str, str]:
-    """Those that the client has sent, and those that stand in the query of a presigned URL."""
-    found = {name: value for name, value in headers.items() if name.startswith("x-amz-") and name != CLOUDFRONT_ID}
+    """Those that came, and those that stand in the query of a presigned URL."""
+    found = {name: value for name, value in headers.items() if name.startswith("x-amz-")}
     for name, value in query.pairs:
         if name.lower().startswith("x-amz-"):
             found.setdefault(name.lower(), value)

@@ -136,9 +136,11 @@ def test_a_sub_resource_that_is_not_signed_is_refused(make: Callable[..., Sent],
 
 
 @pytest.mark.parametrize("make", [signed, presigned])
-def test_the_mark_of_cloudfront_is_not_signed(make: Callable[..., Sent]) -> None:
+def test_the_mark_of_cloudfront_need_not_be_signed(make: Callable[..., Sent]) -> None:
     one = make()
     assert one._replace(headers={**one.headers, "X-Amz-Cf-Id": "5Zxa=="}).verify(now_of(one)).access_key
+    behind = make(headers={"x-amz-cf-id": "5Zxa=="})
+    assert behind.verify(now_of(behind)).access_key
 
 
 def test_a_url_ends() -> None:
