@@ -134,6 +134,9 @@ class _LargeUpload(Filling):
             await _in_turns(steps)
         return True
 
+    def filled(self) -> int:
+        return 0 if self._intake is None else self._length - self._intake.left - self._call.trace.bytes_in
+
     async def _catch_up(self) -> None:
         """Until all that was filled is fed. Raises what that has."""
         try:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from objstore.engine.stile import Stile
@@ -31,7 +32,7 @@ SMALL_DELETE_BYTES_MAX: Final = 1 * KIB  # of the document that names the keys
 DELETES_AT_ONCE: Final = 128  # of one request: they share messages and syncs, and take a third less CPU than with 32
 _ENTRY_BYTES_MIN: Final = len("<Object><Key>k</Key></Object>")
 AIM_S: Final = 0.75  # a quarter of the time that a node has for a write
-GRACE_TURNS: Final = 32  # of the event loop, in each of which a quick client hands over all that its socket holds
+TURN_BYTES: Final = 64 * KIB  # a quick client hands over more in a turn of a busy event loop
 
 
 class Rules(NamedTuple):
@@ -167,16 +168,18 @@ class Ticket:
             self.hold(borrowed=False)
         return self.is_held
 
-    async def borrow(self, for_s: float) -> None:
-        """For who is going to wait for a client before he takes it. It lapses so long after, whatever others do,
-        and GRACE_TURNS later. These take no time unless the process is busy; then all clients look slow, and to let in
-        more would make them slower still, until every one that waits has a window in memory."""
-        await self._wait(again=False, borrows=True)
-        self._lapse = asyncio.get_running_loop().call_later(for_s, self._lapse_in, GRACE_TURNS)
+    async def borrow(self, for_s: float, arrived: Callable[[], int]) -> None:
+        """For who is going to wait for a client before he takes it. It lapses so long after, whatever others do, and
+        one turn of the event loop later for each TURN_BYTES that have `arrived` since.
 
-    def _lapse_in(self, turns: int) -> None:
-        if turns:
-            self._lapse = asyncio.get_running_loop().call_soon(self._lapse_in, turns - 1)
+        Turns take no time unless the process is busy. Then all clients look slow, and to let in more would make them
+        slower still, until every one that waits has a window in memory."""
+        await self._wait(again=False, borrows=True)
+        self._lapse = asyncio.get_running_loop().call_later(for_s, self._keep_if_earned, arrived, arrived())
+
+    def _keep_if_earned(self, arrived: Callable[[], int], spent: int) -> None:
+        if arrived() - spent >= TURN_BYTES:
+            self._lapse = asyncio.get_running_loop().call_soon(self._keep_if_earned, arrived, spent + TURN_BYTES)
         else:
             self.give_back()
 

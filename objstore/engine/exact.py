@@ -24,6 +24,10 @@ class Filling(AsyncIterator[Buffer]):
 
         It may go on reading them until the body has ended: they must not be written to again."""
 
+    @abstractmethod
+    def filled(self) -> int:
+        """Bytes that have come for the `fill` that is under way, if any."""
+
 
 async def whole(body: AsyncIterator[Buffer], length: int) -> bytes:
     """All of a short body, to its end. IncompleteBody unless it has `length` bytes."""
@@ -49,6 +53,10 @@ class ExactReader:
         self._body = body
         self._rest = memoryview(b"")
         self.taken = 0
+
+    def arrived(self) -> int:
+        """About so many bytes, also in the middle of a read."""
+        return self.taken + (self._body.filled() if isinstance(self._body, Filling) else 0)
 
     async def read(self, length: int) -> bytearray:
         """Exactly `length` bytes. IncompleteBody when the body ends before."""

@@ -76,7 +76,7 @@ class BlobWriter:
             self._writing += 1
             try:
                 with self._peers.admission.to_write(ref.segment_length(segment)) as ticket:
-                    await ticket.borrow(CLIENT_S)
+                    await ticket.borrow(CLIENT_S, body.arrived)
                     writer = SegmentWriter(self._peers, ref, segment, codec, label)
                     for node in writer.relieved:
                         self._note_diverted(node)
@@ -125,7 +125,7 @@ class BlobWriter:
                 if is_wanted:
                     ticket.give_back()
                 if is_quick or ticket.is_held:
-                    await ticket.borrow(CLIENT_S)
+                    await ticket.borrow(CLIENT_S, body.arrived)
             return await writer.finish(self._convoys, ticket)
         except BaseException:
             await writer.close()

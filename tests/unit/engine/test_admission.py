@@ -193,27 +193,31 @@ def test_uploads_that_were_slow_once_do_not_pass_new_ones(short_lines: None) -> 
     with_cluster(case)
 
 
-@pytest.mark.parametrize("size", [SMALL, LARGE])
-def test_a_busy_process_takes_no_quick_client_for_a_slow_one(short_lines: None, size: int) -> None:
-    """Else it lets in all that wait, each with a window of memory."""
+@pytest.mark.parametrize("size", [WINDOW, 5 * WINDOW])
+@pytest.mark.parametrize(("piece", "let_in"), [(4 * KIB, 4), (KIB // 2, 16)])
+def test_a_busy_process_tells_quick_clients_from_slow_ones(
+    short_lines: None, size: int, piece: int, let_in: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each that it lets in takes a window of memory, and each that it waits for holds up the others."""
+    monkeypatch.setattr(admission, "TURN_BYTES", 2 * KIB)
 
     async def case(sim: SimCluster) -> None:
         filling: set[int] = set()
         most = 0
 
-        async def piece_by_piece(number: int) -> AsyncIterator[bytes]:
+        async def turn_by_turn(number: int) -> AsyncIterator[bytes]:
             nonlocal most
-            for begin in range(0, size, WINDOW):
+            for end in range(piece, size + 1, piece):
                 filling.add(number)
                 most = max(most, len(filling))
-                for _ in range(16):
-                    sim.loop._now += writing.CLIENT_S / 32  # it is the taking that takes the time
-                    await asyncio.sleep(0)
-                filling.remove(number)
-                yield bytes(min(WINDOW, size - begin))
+                sim.loop._now += writing.CLIENT_S / 8 / len(filling)  # it is the turns that take the time
+                await asyncio.sleep(0)
+                if not end % WINDOW:
+                    filling.remove(number)
+                yield bytes(piece)
 
-        await asyncio.gather(*[sim.engines[0].put_object("b", str(n), piece_by_piece(n), size, {}) for n in range(16)])
-        assert most == 4
+        await asyncio.gather(*[sim.engines[0].put_object("b", str(n), turn_by_turn(n), size, {}) for n in range(16)])
+        assert most == let_in
 
     with_cluster(case)
 
