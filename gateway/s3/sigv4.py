@@ -45,7 +45,7 @@ _OF_PRESIGNED = (
 )
 _OF_SIGNED_URLS = frozenset((ALGORITHM_PARAMETER, SIGNATURE, "X-Amz-Credential", "AWSAccessKeyId"))
 _MEMO_CHARS_MAX = 1024  # of an Authorization header
-CLOUDFRONT_ID = "x-amz-cf-id"  # added on the way, so no client can sign it; nobody reads it
+CLOUDFRONT_ID = "x-amz-cf-id"  # added on the way, after most clients have signed; nobody reads it
 TOKEN = "x-amz-security-token"
 _CONTENT_SHA256 = "x-amz-content-sha256"
 TOKEN_IN_QUERY = "X-Amz-Security-Token"
