@@ -14,7 +14,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 export PYTHONDONTWRITEBYTECODE :=  # tests start many processes, and compiled modules start sooner
 
-.PHONY: demo test lint check clients prove search long clean
+.PHONY: demo test lint check clients prove search canaries long long-process clean
 .NOTPARALLEL:
 
 demo: $(VENV)/.installed
@@ -37,7 +37,7 @@ check: lint
 clients: $(VENV)/.installed-test
 	@$(BIN)/python -m tests.s3.clients.prepare build/clients
 
-prove: search long
+prove: search canaries long long-process
 
 # What goes on for as long as one likes (seeds from 100000 on have boards),
 search: $(VENV)/.installed-test
@@ -47,10 +47,13 @@ search: $(VENV)/.installed-test
 	$(BIN)/python -m tests.process.chaos --seconds 60 --seed 1 --seeds $(CHAOS_SEEDS)
 
 # and what has an end of its own.
-long: clients
-	$(BIN)/pip install --quiet --editable '.[picture]'
+canaries: $(VENV)/.installed-test
 	$(BIN)/python -m tests.sim --canaries --jobs 2
+
+long: clients $(VENV)/.installed-picture
 	OBJSTORE_LONG=1 $(BIN)/pytest -n 2 --dist worksteal -m "long and not process"
+
+long-process: clients $(VENV)/.installed-picture
 	OBJSTORE_LONG=1 $(BIN)/pytest -m "long and process"
 
 $(VENV)/.installed: pyproject.toml
@@ -61,6 +64,10 @@ $(VENV)/.installed: pyproject.toml
 
 $(VENV)/.installed-test: $(VENV)/.installed
 	$(BIN)/pip install --quiet --editable '.[test]'
+	@touch $@
+
+$(VENV)/.installed-picture: $(VENV)/.installed-test
+	$(BIN)/pip install --quiet --editable '.[picture]'
 	@touch $@
 
 clean:

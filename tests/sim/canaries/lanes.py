@@ -58,7 +58,8 @@ def find_lane(lane: str) -> Look:
 
 def _pytest(node: str) -> list[str]:
     """What the first test that fails says, and in a second line its name. Long ones too. Without rewriting of
-    asserts: that would import the spoiled module its own way."""
+    asserts: that would import the spoiled module its own way. Without a time limit, as the hunt has one: on a busy
+    machine it would pass for a finding."""
     import pytest
 
     os.environ["OBJSTORE_LONG"] = "1"
@@ -68,8 +69,9 @@ def _pytest(node: str) -> list[str]:
         def pytest_runtest_logstart(self, nodeid: str) -> None:
             begun.append(nodeid)
 
+    flags = ["-q", "-x", "-p", "no:cacheprovider", "--no-header", "--assert=plain", "--timeout=0"]
     with contextlib.redirect_stdout(output):
-        code = pytest.main(["-q", "-x", "-p", "no:cacheprovider", "--no-header", "--assert=plain", node], [Names()])
+        code = pytest.main([*flags, node], [Names()])
     if code == pytest.ExitCode.OK:
         return []
     assert code == pytest.ExitCode.TESTS_FAILED, f"pytest ended with {code!r}:\n{output.getvalue()}"
