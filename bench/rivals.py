@@ -143,8 +143,11 @@ def compare(
     measure: Callable[[Sequence[Server], Row, float, int], Coroutine[None, None, T]],
     table: Callable[[Mapping[str, T]], list[str]],
     words: Sequence[str] | None,
+    shared: Callable[[Row], object] = lambda row: (row.size < MIB, row.size > MIB, row.times),
 ) -> int:
-    """The command: starts the servers that `words` name, measures each row on them, and prints the table."""
+    """The command: starts the servers that `words` name, measures each row on them, and prints the table.
+
+    Rows that follow each other and are equal in `shared` have the same servers."""
     found = parser(about, seconds=3.0)
     found.add_argument("--rounds", type=above_0(int), default=3, help="of each (default: 3)")
     found.add_argument("--servers", default=",".join(SERVERS), metavar="LIST", help="(default: %(default)s)")
@@ -159,7 +162,7 @@ def compare(
     steal = limits.Steal()
     measured: dict[str, T] = {}
     try:
-        for _, alike in groupby(rows, lambda row: (row.size < MIB, row.size > MIB, row.times)):
+        for _, alike in groupby(rows, shared):
             with ExitStack() as stack:
                 servers = [stack.enter_context(SERVERS[name]()) for name in names]
                 for row in alike:

@@ -3,6 +3,7 @@ Of nodes on this machine a small one needs only the files (`short_circuit`).
 
 A read holds two fetches: the one that it hands out, and the next. A message costs a node the same for one batch as for
 several, so all fetches but the first take several, as far as memory and the speed of the nodes allow.
+Among many slow clients it holds less (`holding`).
 
 Many who want a new object at once would all miss the cache before the first has filled it. So where there is a cache,
 who wants a whole batch that is on its way waits for that.
@@ -26,6 +27,7 @@ from objstore.engine.admission import SMALL_BYTES_MAX
 from objstore.engine.backlog import Backlog
 from objstore.engine.cache import KEEP_S, REST_S, Batch, BlobCache, cut
 from objstore.engine.gathering import SegmentSource
+from objstore.engine.holding import QUICK_BYTES_PER_S, Fetch, Hold, Holdings
 from objstore.engine.peers import Peers
 from objstore.engine.short_circuit import ShortCircuit
 from objstore.model import limits
@@ -43,11 +45,6 @@ SHORT_CELLS = 4  # a read of no more bytes than so many have is short
 CELLS_SHARE = 8  # one part in so many of the cache is for their cells
 FILLS_MAX = 2  # fetches at a time that are only for the cache: half of the least room in the line of large reads
 _LEAST_S = 0.001  # the clock of a loop may show no time at all
-
-
-class _Fetch(NamedTuple):
-    buffers: asyncio.Future[Sequence[Buffer]]
-    wide_bytes: int  # beyond its first batch
 
 
 class _Cell(NamedTuple):
@@ -84,39 +81,46 @@ class BlobReader:
         self._fills: set[asyncio.Task[Any]] = set()
         self._is_closed = False
         self._long_reads = 0  # of more than a batch
-        self._wide_bytes = 0  # what the fetches that they hold have beyond a batch each
+        self._holdings = Holdings()
         self._in_time = 0  # bytes that a fetch would bring in WIDE_S, by the last one of a batch or more
 
     async def read(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> AsyncIterator[Buffer]:
         """Bytes [offset, offset+length) of the concatenated blobs. Raises QuorumLost when fewer than k shards
         of a segment can be read."""
-        if blobs and not offset and length == blobs[0].size and (buffers := await self._small(blobs[0])):
+        is_whole = blobs and not offset and length == blobs[0].size
+        buffers = await self._small(blobs[0]) if is_whole else None
+        if buffers and length <= _stripe_bytes(blobs[0]):
             for buffer in buffers:
                 yield buffer
             return
-        coming: list[_Fetch] = []
+        holdings, hold, end = self._holdings, Hold(), offset + length
+        if buffers:
+            hold.fetches, hold.coming, buffers = iter(()), [Fetch(_done(buffers), length)], None
+        now, is_quick = asyncio.get_running_loop().time, False
         self._long_reads += length > BATCH_BYTES
         try:
-            for fetch in self._fetches(blobs, offset, length):
-                coming.append(fetch)
-                self._wide_bytes += fetch.wide_bytes
-                if len(coming) == 2:
-                    for buffer in await coming[0].buffers:
-                        yield buffer
-                    self._wide_bytes -= coming.pop(0).wide_bytes
-                    if fetch.buffers.done():
-                        await asyncio.sleep(0)  # else nobody gets a turn beside a client that takes all at once
-            if coming:
-                for buffer in await coming[0].buffers:
-                    yield buffer
-                self._wide_bytes -= coming.pop().wide_bytes
+            while offset < end:
+                hold.is_narrow = holdings.is_crowded and not is_quick
+                if hold.fetches is None:
+                    hold.fetches = self._fetches(blobs, offset, end - offset, hold)
+                holdings.fill(hold)
+                if not hold.coming:  # the blobs end too soon
+                    return
+                hold.buffers.extend(await hold.coming[0].buffers)
+                began, start = now(), offset
+                holdings.begin_handing(hold, began)
+                while hold.buffers:
+                    offset += len(hold.buffers[0])
+                    yield hold.buffers.popleft()
+                holdings.end_handing(hold)
+                is_quick = (now() - began) * QUICK_BYTES_PER_S < offset - start
+                if offset < end and (not hold.coming or hold.coming[0].buffers.done()):
+                    await asyncio.sleep(0)  # else nobody gets a turn beside a client that takes all at once
         finally:
             self._long_reads -= length > BATCH_BYTES
-            if coming:
-                for fetch in coming:
-                    self._wide_bytes -= fetch.wide_bytes
-                    fetch.buffers.cancel()
-                await asyncio.gather(*[fetch.buffers for fetch in coming], return_exceptions=True)
+            if hold.coming:
+                await asyncio.gather(*holdings.shed(hold), return_exceptions=True)
+            hold.fetches = None  # they refer to it
 
     async def _small(self, blob: BlobRef) -> Sequence[Buffer] | None:
         """All of a blob of one batch, where that needs no fetch and its task. That looks for a short circuit
@@ -128,6 +132,8 @@ class BlobReader:
             self.sources["cache"] += blob.size
             return held
         if self._short is None or batch in self._trying or batch in self._coming:  # a crowd shares one fetch
+            return None
+        if self._holdings.is_crowded and blob.size > _stripe_bytes(blob):
             return None
         ticket = self._peers.admission.to_read(blob.size)
         if not ticket.take_if_free():
@@ -157,7 +163,7 @@ class BlobReader:
         self.sources["cache"] += length
         return data
 
-    def _fetches(self, blobs: tuple[BlobRef, ...], offset: int, length: int) -> Iterator[_Fetch]:
+    def _fetches(self, blobs: tuple[BlobRef, ...], offset: int, length: int, hold: Hold) -> Iterator[Fetch]:
         """Each begins when it is asked for. Whole stripes where the range allows."""
         is_first = True
         for piece in segment_ranges(blobs, offset, length):
@@ -169,11 +175,11 @@ class BlobReader:
                 held, cells = self._look_up(blob, piece.segment, start, end, length)
                 if held is not None:
                     self.sources["cache"] += end - start
-                    fetch = _Fetch(_done(held), 0)
+                    fetch = Fetch(_done(held))
                 else:
                     source = source or self._source(blob, piece.segment)
                     # The first byte waits for no more than a batch.
-                    fetch, end = self._missed(source, cells, start, end, end if is_first else stop)
+                    fetch, end = self._missed(source, cells, start, end, end if is_first else stop, hold)
                 start, is_first = end, False
                 yield fetch
 
@@ -194,20 +200,26 @@ class BlobReader:
         return list(cut(buffers, start - cells[0].start, end - start)), cells
 
     def _missed(
-        self, source: SegmentSource, cells: Sequence[_Cell], start: int, end: int, stop: int
-    ) -> tuple[_Fetch, int]:
-        """The fetch of bytes [start, end) of one batch, and where it ends: it may take further ones, up to `stop`."""
+        self, source: SegmentSource, cells: Sequence[_Cell], start: int, end: int, stop: int, hold: Hold
+    ) -> tuple[Fetch, int]:
+        """The fetch of bytes [start, end) of one batch, and where it ends: it may take further ones, up to `stop`,
+        or less if the read is narrow."""
         loop, batch_bytes = asyncio.get_running_loop(), _batch_bytes(source.ref)
         if cells:
-            return _Fetch(loop.create_task(self._fetch_cells(source, cells, start, end)), 0), end
+            return Fetch(loop.create_task(self._fetch_cells(source, cells, start, end))), end
         batch = source.ref.id, source.segment, start // batch_bytes
         coming = self._coming.get(batch)
         if coming and _is_whole(source.ref, source.segment, start, end):  # less would wait for more than it needs
             self._cache.note(batch, end - start, loop.time())
             wide_bytes = max(0, coming.length - batch_bytes)  # it may be the last to hold them
-            return _Fetch(loop.create_task(self._join(coming, source, start, end)), wide_bytes), end
+            return Fetch(loop.create_task(self._join(coming, source, start, end)), end - start, wide_bytes), end
+        if hold.is_narrow:
+            end = min(end, start - start % _stripe_bytes(source.ref) + _stripe_bytes(source.ref))
+            if hold.was_shed:  # to the cache these bytes would look like some that a second client wants
+                return Fetch(loop.create_task(self._of_nodes(source, start, end, end - start))), end
+            return Fetch(self._begin(source, start, end)), end
         wide_end = self._widened(source, end, stop)
-        return _Fetch(self._begin(source, start, wide_end), wide_end - end), wide_end
+        return Fetch(self._begin(source, start, wide_end), end - start, wide_end - end), wide_end
 
     def _widened(self, source: SegmentSource, end: int, stop: int) -> int:
         """Where a fetch ends whose first batch ends at `end`: before one that is kept or coming, `stop` at most."""
@@ -222,7 +234,7 @@ class BlobReader:
     def _width(self, blob: BlobRef) -> int:
         """How many batches a fetch may have now."""
         batch_bytes = _batch_bytes(blob)
-        share = min(WIDE_BYTES - self._wide_bytes, WIDE_BYTES // (2 * max(1, self._long_reads)))
+        share = min(WIDE_BYTES - self._holdings.wide_bytes, WIDE_BYTES // (2 * max(1, self._long_reads)))
         return min(batch_bytes + share, self._in_time, blob.k * WIDE_SHARD_BYTES) // batch_bytes
 
     def _begin(self, source: SegmentSource, start: int, end: int) -> asyncio.Task[Sequence[Buffer]]:
@@ -373,7 +385,11 @@ def _is_whole(blob: BlobRef, segment: int, start: int, end: int) -> bool:
     return start % batch_bytes == 0 and end == min(start + batch_bytes, blob.segment_length(segment))
 
 
+def _stripe_bytes(blob: BlobRef) -> int:
+    return blob.k * blob.cell_size
+
+
 def _batch_bytes(blob: BlobRef) -> int:
     """Whole stripes."""
-    stripe = blob.k * blob.cell_size
+    stripe = _stripe_bytes(blob)
     return max(stripe, BATCH_BYTES // stripe * stripe)

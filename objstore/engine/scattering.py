@@ -72,15 +72,20 @@ def hash_into(cells: Iterable[Buffer], digest: Digest) -> None:
 
 
 class SegmentWriter:
-    """One segment on its way to its nodes: add all its windows in order, and finish; close if any of it fails."""
+    """One segment on its way to its nodes: add all its windows in order, and finish; close if any of it fails.
 
-    def __init__(self, peers: Peers, ref: BlobRef, segment: int, codec: Codec, label: BlobLabel) -> None:
+    `is_narrow`: memory is short; its first window is one stripe, and no shard of more than that is kept whole."""
+
+    def __init__(
+        self, peers: Peers, ref: BlobRef, segment: int, codec: Codec, label: BlobLabel, *, is_narrow: bool
+    ) -> None:
         topology = peers.topology
         self._began = asyncio.get_running_loop().time()
         self._peers = peers
         self._ref = ref
         self._segment = segment
         self._codec = codec
+        self._is_narrow = is_narrow
         self.partition = topology.partition_of_blob(ref.id, segment)
         self._header = EnvelopeHeader(
             cluster_id=label.cluster_id,
@@ -101,6 +106,7 @@ class SegmentWriter:
             about=label.about,
         )
         self.shape: SegmentShape = shape_of(self._header)
+        self.stripe_bytes = ref.k * ref.cell_size
         owners, handoff = topology.data_owners(self.partition), partial(topology.handoff, self.partition)
         self._fits = partial(topology.fits, self.partition)
         placer = Placer(owners, handoff, peers.takes_data, peers.is_full, self._fits)
@@ -121,20 +127,25 @@ class SegmentWriter:
     def _sink(self, route: Route, fragment: FragmentId) -> Sink:
         encoded = encode_header(replace(self._header, shard=fragment.shard))
         length = len(encoded) + self.shape.body_length(fragment.shard)
-        return (OneShot if length <= ONE_SHOT_BYTES_MAX else Stream)(route, fragment, encoded, length)
+        is_kept = length <= ONE_SHOT_BYTES_MAX and not (self._is_narrow and self.shape.stripes > 1)
+        return (OneShot if is_kept else Stream)(route, fragment, encoded, length)
 
-    def windows(self, share: Callable[[], int]) -> Iterator[Outgoing]:
-        """One after the other, to be filled with the body and added. `share`: bytes that one may have now."""
+    def windows(self, share: Callable[[], int | None]) -> Iterator[Outgoing]:
+        """One after the other, to be filled with the body and added. `share`: bytes that a wide one may have now;
+        None: no more than a stripe."""
         shape, sinks, now = self.shape, self._sinks, asyncio.get_running_loop().time
         prefixes = [sink.prefix for sink in sinks]
-        first, width = 0, shape.length if all(prefixes) else WINDOW_BYTES
+        first, width = 0, self.stripe_bytes if self._is_narrow else shape.length if all(prefixes) else WINDOW_BYTES
         while first < shape.stripes:
-            stripes = range(first, min(first + ceil(width / (shape.k * shape.cell_size)), shape.stripes))
+            stripes = range(first, min(first + ceil(width / self.stripe_bytes), shape.stripes))
             began = now()
             yield Outgoing(shape, stripes, prefixes, lambda shard, length: sinks[shard].buffer(length))
             first, prefixes = stripes.stop, [b""] * len(sinks)
             in_time = int(width * WIDE_S / max(now() - began, LEAST_S))
-            width = max(WINDOW_BYTES, min(in_time, share(), shape.k * WIDE_SHARD_BYTES))
+            if (most := share()) is None:
+                width = self.stripe_bytes
+            else:
+                width = max(WINDOW_BYTES, min(in_time, most, shape.k * WIDE_SHARD_BYTES))
 
     async def add(self, windows: Outgoing, digest: Digest | None) -> None:
         """Hash, encode and queue what is in them. Returns while that is under way, once those before are through.

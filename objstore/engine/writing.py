@@ -32,6 +32,10 @@ from objstore.wire.messages import FragErase, FragLocate, FragLocated, Reply
 log = logging.getLogger(__name__)
 
 WIDE_BYTES = 64 * limits.MIB  # the writes of a process share so much for wider windows, which take fewer messages
+# Windows that wait for their clients or their turn have a stripe each, and together so much more. Tickets let in less
+# than that, so it is slow clients who use it up; the rest is kept for those who have shown that they are quick.
+FILLING_BYTES = 192 * limits.MIB
+FILLING_BYTES_QUICK = 256 * limits.MIB
 CLIENT_S = 0.1  # a window that takes longer to come is of a slow client, for whom others need not wait
 FEW_SEGMENTS = 4  # see `Convoys`
 WAITING_TIMES = 4
@@ -48,6 +52,7 @@ class BlobWriter:
         self._convoys = Convoys(FEW_SEGMENTS, WAITING_TIMES, starved_s)
         self._discards: set[asyncio.Task[None]] = set()
         self._writing = 0  # segments
+        self._filling = 0  # bytes, as in FILLING_BYTES
         self.diverted: dict[str, int] = {}  # by the name of a straggler: shards that others were given in its place
 
     @property
@@ -77,7 +82,8 @@ class BlobWriter:
             try:
                 with self._peers.admission.to_write(ref.segment_length(segment)) as ticket:
                     await ticket.borrow(CLIENT_S, body.arrived)
-                    writer = SegmentWriter(self._peers, ref, segment, codec, label)
+                    is_narrow = self._filling >= FILLING_BYTES
+                    writer = SegmentWriter(self._peers, ref, segment, codec, label, is_narrow=is_narrow)
                     for node in writer.relieved:
                         self._note_diverted(node)
                     absent += [(segment, shard) for shard in await self._store(body, writer, ticket, update)]
@@ -107,14 +113,23 @@ class BlobWriter:
     ) -> list[int]:
         """One segment; returns the shards that are absent. While others wait it takes turns with them, window by
         window: a quick client stands in line before he fills one, a slow one afterwards."""
-        now = asyncio.get_running_loop().time
+        now, is_quick = asyncio.get_running_loop().time, False
+
+        def share() -> int | None:
+            is_spent = self._filling >= (FILLING_BYTES_QUICK if is_quick else FILLING_BYTES)
+            return None if is_spent else WIDE_BYTES // self._writing
+
         try:
             self._peers.need_room()
-            for windows in writer.windows(lambda: WIDE_BYTES // self._writing):
+            for windows in writer.windows(share):
                 had_turn, began = ticket.is_held, now()
-                await body.fill(windows.cells)
-                is_quick = ticket.is_held or now() - began < CLIENT_S
-                await ticket.take(again=had_turn)
+                self._filling += (more := max(0, windows.size - writer.stripe_bytes))
+                try:
+                    await body.fill(windows.cells)
+                    is_quick = ticket.is_held or now() - began < CLIENT_S
+                    await ticket.take(again=had_turn)
+                finally:
+                    self._filling -= more
                 await writer.add(windows, digest)
                 if windows.is_last:
                     break

@@ -23,7 +23,7 @@ from objstore.node.volumes import Extent
 from objstore.ports import BLOCK, Buffer, Clock
 from objstore.wire.messages import FragAbort, FragCommit, FragOpen, FragOpened, FragWrite, Ok, Reply
 
-STREAMS_MAX = 4096
+STREAMS_MAX = 65536  # of all gateways; each takes a few KiB, and its room
 IDLE_S = 120.0
 SYNC_BYTES_MIN = 2 * MIB  # shorter pieces are of a slow sender, or of one that has other uploads to work on
 

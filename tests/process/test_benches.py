@@ -26,6 +26,7 @@ from bench import (
     scale,
     servers,
     signed,
+    slow,
     targets,
 )
 from objstore.cli.benchcluster import OwnCluster
@@ -79,6 +80,17 @@ def test_neighbours_are_measured_beside_a_load(capsys: pytest.CaptureFixture[str
     _, load, get, put, *_ = capsys.readouterr().out.splitlines()
     assert load.startswith("beside list") and "GET" in get and "PUT" in put
     assert float(get.split()[-1]) > 0 and float(put.split()[-1]) > 0
+
+
+@pytest.mark.long
+def test_slow_clients_move_every_byte_when_memory_is_short(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """So many that windows are narrow and reads are shed."""
+    monkeypatch.setattr(slow, "ROWS", [row._replace(connections=48) for row in slow.ROWS])
+    assert slow.main(["--seconds", "0.4", "--rounds", "1", "--servers", "objstore"]) == 0
+    _, put, get, *_ = capsys.readouterr().out.splitlines()
+    assert put.startswith("put 8MiB, 48") and get.startswith("get 8MiB, 48")
 
 
 @pytest.mark.long
