@@ -12,8 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from itertools import count
 
 import msgspec
@@ -28,6 +27,7 @@ from gateway.handlers.callers import Callers, Client
 from gateway.handlers.responses import Whole, as_s3_error, close_if_unread, empty, failure, shown_path, stamp
 from gateway.handlers.sts import answer as answer_sts
 from gateway.leave import Leaves
+from gateway.places import Places
 from gateway.plain import PlainRequests, Reading
 from gateway.port import Engine
 from gateway.proxies import Proxies
@@ -44,7 +44,6 @@ from objstore.model.context import begin_request
 from objstore.model.errors import NoSuchKey, NoSuchVersion
 from objstore.model.traffic import Traffic
 
-STRANGERS_PERCENT = 75  # of the requests in flight, at most, are of clients that have not signed
 PLAIN_BYTES_MAX = 4096  # a longer head is left to the parser,
 BODY_BYTES_MAX = 256 * 1024  # ... and a longer body
 READS = (b"GET ", b"HEAD ")  # how they begin
@@ -80,8 +79,8 @@ class Gateway:
         self._proxies = Proxies(settings.proxies)
         self._ready = ReadyAnswers(engine, settings, self._callers, Leaves(self._proxies))
         self._request_numbers = count(int.from_bytes(settings.random.bytes(8)))
-        self._busy: set[web.RequestHandler] = set()  # connections with a request in flight; one each
-        self._strangers = 0  # requests in flight of whoever has not signed
+        self._places = Places(settings.requests_max, settings.transfers_max)
+        self._busy = self._places.taken  # connections with a request in flight
         self._idle: asyncio.Event | None = None  # that there are none; None: nobody waits for it
         self.sharing: Sharing | None = None  # with other processes; None: there are none
 
@@ -164,7 +163,7 @@ class Gateway:
 
     def _may_wait(self, asked: Reading) -> bool:
         """Whether it gets a place at once. Those of strangers are counted where they are handled."""
-        return asked.caller.principal is not None and len(self._busy) < self.settings.requests_max
+        return asked.caller.principal is not None and self._places.free > 0
 
     def looked(self, connection: web.RequestHandler, begun: Begun, peer: Client) -> bytes | Begun | None:
         """As `at_once`, when its task is done. None: it has to be handled as it was begun."""
@@ -189,7 +188,7 @@ class Gateway:
 
     def let_go(self, connection: web.RequestHandler) -> None:
         """Its request is in flight no more."""
-        self._busy.discard(connection)
+        self._places.leave(connection)
         self.traffic.in_flight = len(self._busy)
         if self._idle is not None and not self._busy:
             self._idle.set()
@@ -254,7 +253,7 @@ class Gateway:
             self.let_go(connection)
 
     async def _admit(self) -> None:
-        if len(self._busy) > self.settings.requests_max:
+        if self._places.free < 0:
             raise S3Error("SlowDown")
         await self.engine.look_for_map()
 
@@ -270,7 +269,7 @@ class Gateway:
             return await pages.answer(method, target.key or "", headers, self.engine, settings, stopping=self.draining)
         await self._admit()
         if target.bucket is None and sts.is_for_sts(method, target, headers):
-            with self._stranger():
+            with self._places.as_stranger(request.protocol):
                 return await answer_sts(request, trace, target, headers, settings, self._callers)
         if method == "OPTIONS":
             trace.operation = cors.PREFLIGHT
@@ -287,18 +286,6 @@ class Gateway:
         )
         return await self._answer(request.protocol, request, trace, asked, now_ms)
 
-    @contextmanager
-    def _stranger(self) -> Iterator[None]:
-        """A request of which nobody knows who sends it, though its body may say so later. To be slow costs a client
-        nothing: some places are left for those who have signed. S3Error SlowDown."""
-        if self._strangers >= max(1, self.settings.requests_max * STRANGERS_PERCENT // 100):
-            raise S3Error("SlowDown")
-        self._strangers += 1
-        try:
-            yield
-        finally:
-            self._strangers -= 1
-
     async def _answer(
         self,
         connection: web.RequestHandler,
@@ -309,7 +296,7 @@ class Gateway:
         looking: Looking | None = None,
     ) -> web.StreamResponse:
         target, headers, auth, operation = asked.target, asked.headers, asked.auth, asked.operation
-        with self._stranger() if asked.caller.principal is None else _KNOWN:
+        with self._places.as_stranger(connection) if asked.caller.principal is None else _KNOWN:
             trace.mark.principal = auth.access_key
             trace.operation = operation.value
             check_expected_owner(headers)
@@ -330,6 +317,7 @@ class Gateway:
                 operation,
                 access,
                 asked.manner,
+                self._places,
             )
             try:
                 return await HANDLERS[operation](call)

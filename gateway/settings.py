@@ -28,9 +28,10 @@ class GatewaySettings:
     proxies: Sequence[str] = ()  # whose word counts about who asks; see `gateway.proxies`
     room_bytes: int = 0  # for `gateway.ready`, if that is more than it has anyway
     requests_max: int = 1024  # in flight; beyond it a request is answered 503 SlowDown at once
+    transfers_max: int = 0  # long bodies besides these; see `gateway.places`
     default_checksum: str | None = "crc64nvme"  # computed and stored when a client names none, as AWS does
     body_idle_s: float = 60.0  # without a byte of a request body: RequestTimeout
-    send_idle_s: float = 60.0  # for the client to take a MiB or so of a response body, else the connection is dropped
+    send_idle_s: float = 60.0  # for the client to take 256 KiB of a response body, else the connection is dropped
     keep_alive_s: float = 75.0  # an idle connection
     linger_s: float = 5.0  # how long the rest of a refused request body is read and thrown away
     patience_s: float = 10.0  # a copy or completion that takes longer is kept alive by white space, this often

@@ -37,6 +37,7 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 def upload(call: Call, payload: Payload) -> AsyncIterator[Buffer]:
     """The bytes of one object or part. `payload.finish` then vouches for them, or raises."""
+    call.begin_transfer(payload.length)
     if isinstance(call.source, PlainBody) or (call.source.content_length or 0) < INTAKE_BYTES_MIN:
         return _small(call, payload)
     return _LargeUpload(call, payload)

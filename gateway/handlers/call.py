@@ -11,6 +11,7 @@ from aiohttp import HttpVersion, HttpVersion11, web
 from gateway.coming import PlainBody
 from gateway.handlers.access import Access
 from gateway.handlers.callers import Client
+from gateway.places import TRANSFER_BYTES_MIN, Places
 from gateway.port import Engine
 from gateway.s3.operations import Operation
 from gateway.s3.sigv4 import Auth
@@ -67,6 +68,12 @@ class Call(msgspec.Struct):
     operation: Operation
     access: Access
     manner: Manner
+    places: Places
+
+    def begin_transfer(self, length: int) -> None:
+        """It is allowed, and a body of so many bytes begins to come or go."""
+        if length >= TRANSFER_BYTES_MIN:
+            self.places.as_transfer(self.connection, is_signed=self.access.caller.principal is not None)
 
     @property
     def request(self) -> web.BaseRequest:

@@ -13,7 +13,7 @@ from objstore.engine.frozen import Frozen, frozen_of
 from objstore.ports import Buffer
 
 SEND_BYTES = 256 << 10  # may wait for the client while more is fetched; a cell, so that chunks are rarely cut
-WRITE_BYTES = 1 << 20  # leave together, and have `send_idle_s` for it
+WRITE_BYTES = 1 << 20  # leave together
 WHOLE_BYTES_MAX = 64 << 10  # of a body that is handed over at once: what a connection buffers anyway
 _NUDGE_BYTES = 16 << 10  # see `_hand_over`
 
@@ -23,6 +23,7 @@ async def stream(
 ) -> web.StreamResponse:
     """Send `length` bytes. The headers leave with the first WRITE_BYTES, so that what fails before is a clean error.
     ConnectionError, TimeoutError: the client's."""
+    call.begin_transfer(length)
     try:
         chunk = await anext(body, None)
         if len(chunk or b"") == length <= WHOLE_BYTES_MAX:
@@ -88,7 +89,11 @@ class _Download:
         if self._call.trace.stream is None:
             pieces.insert(0, self._response.begin(self._call))
         self._transport.writelines(pieces)
-        await self._drain(self._call.settings.send_idle_s)
+        del pieces
+        # Who takes nothing at all is dropped sooner, by its connection (`gateway.server`).
+        cells = max(1, self._transport.get_write_buffer_size() // SEND_BYTES)
+        await self._drain(cells * self._call.settings.send_idle_s)
+        self._need_client()
 
     async def _hand_over(self, frozen: Frozen, part: memoryview) -> None:
         """Past the transport, whenever that holds nothing. It alone can wait for a full socket, and tell of a broken

@@ -110,6 +110,7 @@ async def _store(call: Call, form: _Form) -> web.StreamResponse:
         default_algorithm=call.settings.default_checksum,
     )
     sealing = await sealing_for_write(call)
+    call.begin_transfer(form.size)
     info = await call.engine.put_object(
         call.bucket,
         call.key,

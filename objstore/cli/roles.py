@@ -260,7 +260,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
     from objstore.cli.migrating import read_through
     from objstore.cli.notifying import deliver_from
     from objstore.cli.short_circuit import short_circuit
-    from objstore.cli.workers import Workers, cache_of_each, workers_of_this_machine
+    from objstore.cli.workers import Workers, cache_of_each, transfers_of_each, workers_of_this_machine
     from objstore.cluster.usage import UsageReader
     from objstore.codec.erasure import available
     from objstore.engine.engine import Engine
@@ -302,6 +302,7 @@ async def gateway(context: Context) -> AsyncIterator[str]:
             domain=section.domain or None,
             proxies=section.proxies,
             room_bytes=room_bytes,
+            transfers_max=section.transfers or transfers_of_each(context.config.cluster.code, count),
             metrics=None if context.config.metrics.gateway == "off" else context.exporter.text,
             metrics_token="" if context.config.metrics.gateway == "open" else token_of(context.config),
         )

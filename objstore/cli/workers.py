@@ -17,19 +17,28 @@ from pathlib import Path
 
 from objstore.adapters.handover import Line, pair
 from objstore.adapters.process import cores, memory_bytes
-from objstore.model.limits import GIB
+from objstore.model.cluster import ErasureCode
+from objstore.model.limits import CELL_SIZE, GIB, KIB
 
 log = logging.getLogger(__name__)
 
 RESTART_PAUSE_S = 1.0
 CLOSE_MARGIN_S = 5.0  # that a worker gets beyond what it gives its requests
 USUAL_MAX = 4
+SOCKET_BYTES = 512 * KIB  # that wait for a slow client, or of one
+USUAL_TRANSFERS_MAX = 8192
 
 
 def workers_of_this_machine() -> int:
     """Half of the cores, as nodes need some too. With two of them a second worker serves a tenth more reads, and each
     costs more."""
     return max(1, min(USUAL_MAX, int(cores() // 2))) if sys.platform == "linux" else 1
+
+
+def transfers_of_each(code: ErasureCode, workers: int) -> int:
+    """As many as fit into a quarter of the memory, each with a stripe and its parity."""
+    each = (code.k + code.m) * CELL_SIZE + SOCKET_BYTES
+    return min(USUAL_TRANSFERS_MAX, memory_bytes() // 4 // each // workers)
 
 
 def cache_of_each(cache: int, workers: int) -> tuple[int, int]:

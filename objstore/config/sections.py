@@ -115,6 +115,7 @@ class GatewaySection:
     advertise: str = _key("", OPTIONAL_ADDRESS)  # "" = where it listens, by the machine's address if everywhere
     region: str = _key("us-east-1", NAME)
     workers: int = _key(0, count(0, 64))  # 0: by the number of cores
+    transfers: int = _key(0, count(0, 50_000))  # of each worker; 0: by the memory
     cache: int = _key(4 * limits.GIB, SIZE_OR_OFF)
     domain: str = _key("", DOMAIN)
     proxies: tuple[str, ...] = _key((), NETWORKS)

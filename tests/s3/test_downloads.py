@@ -15,6 +15,7 @@ from typing import Any
 import boto3
 import pytest
 
+from gateway.handlers import downloads
 from objstore.engine.frozen import Frozen, freeze
 from objstore.model.limits import MIB
 from objstore.ports import Buffer
@@ -89,6 +90,40 @@ def test_it_ends_for_a_client_that_takes_nothing(pieces: Any, leaves: bool) -> N
         gateway.close(30.0).result(20)
         assert dict(gateway.running.traffic.requests["GetObject"]) == {499: 1}
         assert leaves or not stuck.answer().complete
+
+
+def test_who_stops_in_the_last_write_is_not_counted_as_served(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(downloads, "WRITE_BYTES", len(DATA))
+    with serving(engine_of(PLAIN), send_idle_s=0.2) as (gateway, wire), connect(gateway) as stuck:
+        wire.request("PUT", "/bucket/k", DATA)
+        stuck.send(stuck.head("GET", "/bucket/k", {})[0])
+        stuck.wait_for(DATA[:20])
+        gateway.close(30.0).result(20)
+        assert dict(gateway.running.traffic.requests["GetObject"]) == {499: 1}
+
+
+def test_a_download_that_waits_for_its_client_keeps_no_request_out() -> None:
+    with serving(engine_of(PLAIN), requests_max=1, transfers_max=1) as (gateway, wire), connect(gateway) as stuck:
+        wire.request("PUT", "/bucket/k", DATA)
+        stuck.send(stuck.head("GET", "/bucket/k", {})[0])
+        stuck.wait_for(DATA[:20])
+        assert wire.request("GET", "/bucket").status == 200
+        assert stuck.answer().body == DATA
+
+
+def test_a_client_that_goes_on_may_take_longer_than_the_idle_time_for_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(downloads, "WRITE_BYTES", len(DATA))
+    with serving(engine_of(PLAIN), send_idle_s=1.0) as (gateway, wire):
+        wire.request("PUT", "/bucket/k", DATA)
+        wire._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 17)
+        wire.send(wire.head("GET", "/bucket/k", {})[0])
+        taken = 0
+        while taken < len(DATA):
+            data = wire._socket.recv(1 << 17)
+            assert data
+            taken += len(data)
+            time.sleep(len(data) / (5 * MIB))
+        assert dict(gateway.running.traffic.requests["GetObject"]) == {200: 1}
 
 
 def narrowed(gateway: LocalGateway) -> asyncio.Transport:

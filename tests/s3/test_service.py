@@ -22,6 +22,7 @@ from botocore.exceptions import ClientError
 from gateway.app import CLIENT_GONE
 from gateway.handlers.call import Call
 from gateway.handlers.downloads import WRITE_BYTES
+from gateway.places import TRANSFER_BYTES_MIN
 from gateway.port import Engine
 from gateway.s3.errors import S3Error
 from objstore.engine.admission import DELETES_AT_ONCE, LINES
@@ -164,6 +165,19 @@ def test_beyond_the_bound_a_request_is_told_to_slow_down() -> None:
             wire.send(b"y")
             assert wire.answer().status == 200
             assert other.request("GET", "/bucket").status == 200
+
+
+def test_long_uploads_have_places_of_their_own_and_then_take_those_of_others() -> None:
+    with serving(MemoryEngine(), requests_max=1, transfers_max=2) as (gateway, wire), ExitStack() as stack:
+        wire.request("PUT", "/bucket")
+        for _ in range(2):  # all are given back
+            stuck = [stack.enter_context(connect(gateway)) for _ in range(3)]
+            for one, status in zip(stuck, (200, 200, 503), strict=True):
+                begin_put(one, TRANSFER_BYTES_MIN)
+                assert wire.request("GET", "/bucket").status == status
+            for one in stuck:
+                one.send(bytes(TRANSFER_BYTES_MIN - 1))
+                assert one.answer().status == 200
 
 
 @pytest.mark.parametrize(
