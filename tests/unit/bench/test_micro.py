@@ -42,6 +42,7 @@ def test_every_bench_has_its_parameters_here() -> None:
         "rivals",
         "scale",
         "signed",
+        "slow",
         "targets",
     }  # no benches, and those that start clusters
     assert {path.stem for path in root.glob("*.py")} - others == set(BENCHES)
