@@ -1,4 +1,4 @@
-"""What reads have fetched and their clients have not taken yet: bounded, however many of these are slow.
+"""What reads have fetched and their clients have not taken yet: a stripe for each, and a fixed amount besides.
 
 A read holds two fetches, so that a quick client never waits for nodes. Slow clients would keep them for seconds or
 minutes, 8 MiB each. So once reads that wait for their clients hold ROOMY_BYTES, a read is *narrow* unless its client
@@ -28,7 +28,7 @@ SHED_S = 0.25  # nobody is shed who has waited less
 
 class Fetch(NamedTuple):
     buffers: asyncio.Future[Sequence[Buffer]]
-    own_bytes: int = 0  # of its first batch; none if that is a stripe at most, or out of the cache
+    own_bytes: int = 0  # of its first batch; none if it is narrow, of single cells, or out of the cache
     wide_bytes: int = 0  # beyond its first batch
 
 
