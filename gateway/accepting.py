@@ -14,7 +14,9 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-BACKLOG: Final = 1024
+from objstore.model.limits import LISTEN_BACKLOG
+
+TAKEN_AT_ONCE: Final = 1024  # then those that are connected get their turn
 
 
 class Listener:
@@ -32,7 +34,9 @@ class Listener:
     async def listen(self, host: str, port: int) -> None:
         """Raises OSError."""
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(self._accepted, host, port, backlog=BACKLOG, ssl=self._ssl_context)
+        self._server = await loop.create_server(
+            self._accepted, host, port, backlog=LISTEN_BACKLOG, ssl=self._ssl_context
+        )
         self._sockets = [one.dup() for one in self._server.sockets]
         for one in self._sockets:
             one.setblocking(False)
@@ -54,7 +58,7 @@ class Listener:
     def _accepted(self) -> asyncio.Protocol:
         for listening in self._sockets:
             with contextlib.suppress(OSError):  # nobody waits; or no file is left, which the loop deals with
-                for _ in range(BACKLOG):
+                for _ in range(TAKEN_AT_ONCE):
                     task = asyncio.create_task(self._take(listening.accept()[0]))
                     self._taking.add(task)
                     task.add_done_callback(self._taking.discard)

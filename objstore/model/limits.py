@@ -48,6 +48,7 @@ WRITE_TIME_MAX_MS = 86_400_000  # of one PUT, up to its commit; the same in all 
 OPERATION_TIMEOUT_S = 5.0  # without a quorum the answer is a 503 within this
 RPC_TIMEOUT_S = 4.0
 CONNECT_TIMEOUT_S = 1.0
+LISTEN_BACKLOG = 4096  # connections that wait to be taken, as many as Linux lets by default; others lose 1 s
 
 assert CELL_SIZE + 4 * KIB < RPC_PAYLOAD_BYTES_MAX <= FRAME_BYTES_MAX - MIB
 assert INLINE_SIZE_MAX <= INLINE_KEPT_MAX < CELL_SIZE

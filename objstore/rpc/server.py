@@ -21,7 +21,7 @@ from functools import partial
 from typing import Final
 
 from objstore.model.errors import CODES, ConfigError, InvalidRequest, ObjstoreError, Unreachable
-from objstore.model.limits import MIB
+from objstore.model.limits import LISTEN_BACKLOG, MIB
 from objstore.ports import Later, Payload, Service
 from objstore.rpc.arena import IS_POSSIBLE, Attached
 from objstore.rpc.link import Link, keep_freed_blocks
@@ -94,7 +94,7 @@ async def serve(
     keep_freed_blocks()
     loop = asyncio.get_running_loop()
     try:
-        listener = await loop.create_server(lambda: _ServerLink(common), host, port)
+        listener = await loop.create_server(lambda: _ServerLink(common), host, port, backlog=LISTEN_BACKLOG)
     except OSError as error:
         raise ConfigError(
             f"cannot listen on {join_address(host, port)} ({error.strerror or error}): "

@@ -14,13 +14,13 @@ import uvloop
 
 from gateway.accepting import Listener
 from tests.s3.local_gateway import self_signed
+from tests.unit.rpc.scripted import knock
 
 CROWD = 60
 
 
 class Greeter(asyncio.Protocol):
     def connection_made(self, transport: Any) -> None:
-
         transport.write(b"hello")
         transport.close()
 
@@ -58,5 +58,17 @@ def test_a_crowd_is_taken_in_a_few_turns_and_nobody_after_the_close(tls: bool, t
         assert taken == CROWD
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(listener.address)
+
+    uvloop.run(main())
+
+
+def test_thousands_may_come_in_one_turn() -> None:
+    async def main() -> None:
+        listener = Listener(asyncio.Protocol, None)
+        await listener.listen("127.0.0.1", 0)
+        try:
+            knock(listener.address, 2000)
+        finally:
+            listener.close()
 
     uvloop.run(main())

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -70,6 +72,15 @@ async def cluster_of_two(service: Scripted, **options: Any) -> AsyncIterator[tup
     finally:
         await transport.close()
         await server.close()
+
+
+def knock(address: tuple[str, int], count: int) -> None:
+    """So many connect while the loop stands still, and leave. TimeoutError: the backlog is shorter."""
+    most = Path("/proc/sys/net/core/somaxconn")
+    if not most.exists() or int(most.read_text()) < count:
+        pytest.skip(f"this system lets fewer than {count} connections wait")
+    for _ in range(count):
+        socket.create_connection(address, PATIENCE_S).close()
 
 
 class Peer:

@@ -15,7 +15,17 @@ from objstore.rpc.client import BULK_BYTES_MIN, TcpTransport
 from objstore.rpc.server import serve
 from objstore.rpc.sockets import connect_locally, join_address, listen_locally, split_address
 from objstore.wire.messages import Named, Ok, Ping, Request
-from tests.unit.rpc.scripted import CLUSTER, PATIENCE_S, SECRET, Answer, Run, Scripted, both_loops, cluster_of_two
+from tests.unit.rpc.scripted import (
+    CLUSTER,
+    PATIENCE_S,
+    SECRET,
+    Answer,
+    Run,
+    Scripted,
+    both_loops,
+    cluster_of_two,
+    knock,
+)
 
 only_linux = pytest.mark.skipif(sys.platform != "linux", reason="names of local sockets are a thing of Linux")
 
@@ -111,6 +121,14 @@ def test_nobody_behind_the_name_is_none_and_so_is_a_full_backlog() -> None:
             assert len(made) < 1000
         for sock in made:
             sock.close()
+
+
+def test_all_members_of_a_large_cluster_may_connect_at_once() -> None:
+    async def main() -> None:
+        async with cluster_of_two(Scripted()) as (_, server):
+            knock(split_address(server.address), 300)
+
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("address", ["192.0.2.1:80", "[2001:db8::1]:80", "localhost:80", "0.0.0.0:80"])
