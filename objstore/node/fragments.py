@@ -291,7 +291,7 @@ class FragmentStore:
             return await asyncio.get_running_loop().run_in_executor(None, look)
         except FileNotFoundError:
             number = held.extent.volume  # nothing more goes into it; `quarantine_lost` sees to the rest of what it had
-            self._lost |= self._volumes.close_lost({number: self._volumes.expected().get(number, 0)}, {})
+            self._lost |= self._volumes.close_lost({number: self._volumes.expected([number]).get(number, 0)}, {})
             return Damage("missing", f"{volume_path(number)} is gone")
         except PermissionError as error:  # says nothing of the bytes, and nothing comes back from quarantine
             raise Unavailable(f"This node may not read its volumes ({error}); give them back to its user.") from error
@@ -360,13 +360,12 @@ class FragmentStore:
         await done
 
     async def quarantine_lost(self) -> None:
-        """Periodic: what lay in volumes that vanished or were cut since the last look is no longer held."""
+        """Periodic: what lay in volumes that vanished or were cut since their last look is no longer held."""
         loop = asyncio.get_running_loop()
-        expected = self._volumes.expected()
-        sizes = await loop.run_in_executor(None, self._volumes.sizes)
-        self._lost |= self._volumes.close_lost(expected, sizes)
+        await self._close_lost(self._volumes.next_to_check())
         if not self._lost:
             return
+        await self._close_lost(None)  # they seldom go alone, and each search below reads the whole index
         lost, self._lost = self._lost, {}  # others may be found meanwhile
         strays = index.strays(self._rows.whole(), lambda at: at.volume in lost and is_beyond(at, lost[at.volume]))
         before = self.count
@@ -377,6 +376,11 @@ class FragmentStore:
             self._lost = lost | self._lost
             raise
         logger.error("Fragments of lost volumes are now in quarantine; %d of %d are left", self.count, before)
+
+    async def _close_lost(self, numbers: Sequence[int] | None) -> None:
+        expected = self._volumes.expected(numbers)
+        sizes = await asyncio.get_running_loop().run_in_executor(None, self._volumes.sizes, expected)
+        self._lost |= self._volumes.close_lost(expected, sizes)
 
     async def _quarantine_lost(self, strays: Sequence[StoredCopy], sizes: Mapping[int, int | None]) -> None:
         names = sorted({stray.fragment for stray in strays})

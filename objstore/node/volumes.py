@@ -23,6 +23,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import logging
+from bisect import bisect
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -37,6 +38,7 @@ logger = logging.getLogger(__name__)
 
 VOLUME_BYTES = GIB
 DIRECT_BYTES_MIN = 256 * KIB  # of an envelope that is written and read past the page cache
+CHECKED_AT_ONCE = 1024  # volumes whose files are looked at in one turn: some 15 ms
 FILES_MAX = 512  # open at once; the rest are opened when they are read
 
 
@@ -52,11 +54,11 @@ def volume_numbers(disk: Disk) -> list[int]:
     return [int(stem) for stem in stems if len(stem) == 8 and stem.isdigit()]
 
 
-def volume_sizes(disk: Disk) -> dict[int, int]:
-    """Blocking. Bytes of every volume file that is there. An OSError says nothing about any of them."""
+def volume_sizes(disk: Disk, numbers: Iterable[int] | None = None) -> dict[int, int]:
+    """Blocking. Bytes of those volume files that are there, of these or of all. An OSError says nothing of any."""
     sizes: dict[int, int] = {}
     with contextlib.suppress(FileNotFoundError):  # the folder itself
-        for number in volume_numbers(disk):
+        for number in volume_numbers(disk) if numbers is None else numbers:
             with contextlib.suppress(FileNotFoundError):  # unlinked since it was listed
                 file = disk.open(volume_path(number))
                 try:
@@ -93,6 +95,7 @@ class Volumes:
         self._files: OrderedDict[int, File] = OrderedDict()  # least recently used first
         self._active: int | None = None  # the one that takes new extents
         self._last = 0  # highest number in use
+        self._checked = 0  # where `next_to_check` has ended
         self.kept_bytes = 0
         self.reserved_bytes = 0
 
@@ -126,13 +129,22 @@ class Volumes:
             self._active = self._last
             self.file(self._last)  # stays open, as after `_begin`: who writes there does not find it gone
 
-    def sizes(self) -> dict[int, int]:
+    def sizes(self, numbers: Iterable[int] | None = None) -> dict[int, int]:
         """Blocking; any thread. See `volume_sizes`."""
-        return volume_sizes(self._disk)
+        return volume_sizes(self._disk, numbers)
 
-    def expected(self) -> dict[int, int]:
-        """How long the file of each volume must be by now, at least."""
-        return {number: volume.kept_end for number, volume in self._volumes.items()}
+    def expected(self, numbers: Iterable[int] | None = None) -> dict[int, int]:
+        """How long the files of these volumes must be by now, at least; by default of all."""
+        volumes = self._volumes
+        return {one: volumes[one].kept_end for one in (volumes if numbers is None else numbers) if one in volumes}
+
+    def next_to_check(self) -> list[int]:
+        """All in turn, as a node may have tens of thousands; and each time the one that is being filled."""
+        numbers = sorted(self._volumes)
+        first = bisect(numbers, self._checked)
+        some = (numbers[first:] + numbers[:first])[:CHECKED_AT_ONCE]
+        self._checked = some[-1] if some else 0
+        return sorted({*some, *numbers[-1:]})
 
     def close_lost(self, expected: Mapping[int, int], sizes: Mapping[int, int]) -> dict[int, int | None]:
         """Close the volumes that vanished or were cut. `expected` was asked before `sizes`.

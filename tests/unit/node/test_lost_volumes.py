@@ -221,3 +221,27 @@ def test_a_volume_that_goes_while_another_is_looked_through_is_looked_through_ne
         assert (await stats(node)).fragments == 0
 
     with_node(check, volume_bytes=2 * padded(len(whole(ONE))))
+
+
+def test_many_volumes_are_checked_in_turns_and_all_once_one_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("objstore.node.volumes.CHECKED_AT_ONCE", 2)
+    fragments = [FragmentId(blob_in(P, salt), 0, 1) for salt in range(9)]
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        for fragment in fragments:
+            await put(node, fragment, whole(fragment))
+        names = rig.disk.list_dir("volumes")
+        assert len(names) == 9
+
+        async def left_after_losing(*places: int) -> int:
+            for place in places:
+                rig.disk.unlink(f"volumes/{names[place]}")
+            await node.check_volumes()
+            return (await stats(node)).fragments
+
+        assert await left_after_losing(2, 6) == 9
+        assert await left_after_losing() == 7
+        assert await left_after_losing(8) == 6, "the one that is being filled"
+        assert [await left_after_losing(1), await left_after_losing()] == [6, 5], "round again"
+
+    with_node(check, volume_bytes=padded(len(whole(fragments[0]))))
