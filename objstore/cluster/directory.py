@@ -38,6 +38,7 @@ log = logging.getLogger(__name__)
 WATCH_S = 20.0
 RETRY_S = 0.5  # after the coordinator did not answer
 PAUSE_S = 0.05  # between two reads of what changes often, so that many changes are read at once
+PAUSE_PER_LEASE_S = 0.003  # ... of leases, if longer: all are read each time, and those of busy nodes keep changing
 AMNESTY_S = 10.0
 LOOK_S = 1.0
 
@@ -188,7 +189,7 @@ class Directory:
                     self._heard()
                     if newest == revision and not self._forgiven:
                         continue
-                    await asyncio.sleep(PAUSE_S)
+                    await asyncio.sleep(max(PAUSE_S, PAUSE_PER_LEASE_S * len(self._nodes) * (prefix == NODES)))
                 revision = await self._read(prefix)
             except ObjstoreError as error:
                 revision = -1  # the coordinator may come back as another one: read, whatever its revision

@@ -18,6 +18,7 @@ from objstore.model.cluster import ClusterMap, ErasureCode, NodeLease, decode_ma
 from objstore.model.errors import Unavailable
 from objstore.model.ids import NodeId
 from tests.sim.coordinator import LocalCoordinator, ManualClock
+from tests.sim.loop import run as in_virtual_time
 from tests.unit.cluster.steps import until
 
 
@@ -444,3 +445,24 @@ def test_a_later_map_is_taken_though_a_restored_coordinator_has_given_it_the_rev
         assert (world.directory.map_revision, world.epoch) == (revision, 2)
 
     run(body)
+
+
+@pytest.mark.parametrize(("nodes", "least", "most"), [(8, 30, 41), (200, 3, 5)])
+def test_leases_that_keep_changing_are_read_the_rarer_the_more_there_are(nodes: int, least: int, most: int) -> None:
+    async def main() -> None:
+        coordinator = Lagging()
+        for number in range(nodes):
+            await coordinator.put(NODES + lease(number).id, encode_lease(lease(number)))
+        directory = Directory(coordinator, ManualClock())
+        directory.start()
+        await asyncio.sleep(0.01)
+        coordinator.reads = 0
+        for port in range(200):
+            await coordinator.put(NODES + lease(0).id, encode_lease(lease(0, f"h:{port}")))
+            await asyncio.sleep(0.01)
+        assert least <= coordinator.reads <= most
+        await asyncio.sleep(1)
+        assert directory.nodes[lease(0).id].address == "h:199"
+        await directory.close()
+
+    in_virtual_time(main, 1)
