@@ -35,7 +35,7 @@ HEDGE_USUAL = 3.0  # none is late before so many usual times, as on a full netwo
 USUAL_MAX_S = 2.0  # but no longer than this
 READ_TIMEOUT_S = 4.0
 LOCATE_TIMEOUT_S = 2.0
-LOOKS_MAX = 7  # times everybody is asked where the shards of a segment are, before it counts as unreadable
+LOOKS_MAX = 7  # times nodes are asked where the shards of a segment are, before it counts as unreadable
 LOOKS_HOPELESS = 2  # ... where too many of them are on nodes that are gone
 LOOK_AGAIN_S = 0.2  # pause before the second look, twice that before the third: 4.2 s in all
 NARROW_SHARE = 0.8  # of the cells: a range that needs more of them saves too little to risk asking twice
@@ -61,7 +61,8 @@ class SegmentSource:
         self.ref = ref
         self.segment = segment
         self.shape = shape_for(ref.segment_length(segment), ref.k, ref.m, ref.cell_size)
-        owners = topology.data_owners(topology.partition_of_blob(ref.id, segment))
+        self._partition = topology.partition_of_blob(ref.id, segment)
+        owners = topology.data_owners(self._partition)
         self._holders: dict[int, list[NodeId]] = {shard: [node] for shard, node in enumerate(owners)}
         self.in_trouble: asyncio.Future[None] = asyncio.get_running_loop().create_future()  # it has to look for shards
         self._failed: set[tuple[int, NodeId]] = set()  # shards a holder did not give
@@ -98,12 +99,12 @@ class SegmentSource:
                     continue
                 short = asking.launch_spares(k - len(got) - (0 if late else len(pending)))
                 if short > 0 and looks < self._looks_max() and loop.time() < deadline:
-                    # shards are not where they should be, or are on the move: ask everybody, then again
+                    # shards are not where they should be, or are on the move: ask who has them, then again
                     if not self.in_trouble.done():
                         self.in_trouble.set_result(None)
                     if len(got) + sum([any(map(self._peers.is_up, self.candidates(s))) for s in pending]) < k:
                         ticket.give_back()  # they are not just late: reads of other objects need not wait for this
-                    await asking.unless_enough(self._look(looks))
+                    await asking.unless_enough(self._look(looks, is_degraded=asking.is_degraded))
                     looks += 1
                     asking.tried = {*got, *pending}
                 elif not pending or (loop.time() >= deadline and asking.is_hopeless):
@@ -112,11 +113,20 @@ class SegmentSource:
             asking.close()
         return got, narrow
 
-    async def _look(self, looks: int) -> None:
-        """After so many in vain."""
+    async def _look(self, looks: int, *, is_degraded: bool) -> None:
+        """After so many in vain. The first asks only who has a lease; what this process knows of leases may be out of
+        date, above all while the coordinator is away. Nodes that are unlikely to have a shard may be hundreds: they are
+        asked if the others have too few, and never for shards that are only late."""
         if looks:
             await asyncio.sleep(LOOK_AGAIN_S * looks)
-        await self._locate_all(everybody=looks > 0)
+        topology = self._peers.topology
+        nodes = [node for node in topology.node_ids if looks or self._peers.has_lease(node)]
+        likely = {*topology.likely_holders(self._partition), *topology.former_holders(self._partition)}
+        if looks and is_degraded:
+            likely.update(nodes)
+        found = await self._locate_all([node for node in nodes if node in likely])
+        if is_degraded and len(found) < self.ref.k:
+            await self._locate_all([node for node in nodes if node not in likely])
 
     def _looks_max(self) -> int:
         is_gone = self._peers.is_gone
@@ -160,12 +170,9 @@ class SegmentSource:
             self._report_corrupt(node, FragmentId(self.ref.id, self.segment, shard))
             self._corrupt.add((shard, node))
 
-    async def _locate_all(self, *, everybody: bool) -> None:
-        """Ask every node that has a lease which shards it has, or really every member: what this process knows of
-        leases may be out of date, above all while the coordinator is away."""
-        topology = self._peers.topology
-        request = FragLocate(self.ref.id, self.segment)
-        nodes = [node for node in topology.node_ids if everybody or self._peers.has_lease(node)]
+    async def _locate_all(self, nodes: Sequence[NodeId]) -> set[int]:
+        """Ask which shards they have; returns these, but for such as did not verify."""
+        request, found = FragLocate(self.ref.id, self.segment), set()
         answers = await asyncio.gather(*(self._locate(node, request) for node in nodes))
         for node, shards in zip(nodes, answers, strict=True):
             for shard in shards:
@@ -174,6 +181,8 @@ class SegmentSource:
                     holders.append(node)
                 if (shard, node) not in self._corrupt:
                     self._failed.discard((shard, node))
+                    found.add(shard)
+        return found
 
     async def _locate(self, node: NodeId, request: FragLocate) -> list[int]:
         try:

@@ -191,7 +191,17 @@ class BlobWriter:
     async def _discard(self, ref: BlobRef) -> None:
         places = product(range(ref.segments), range(ref.k + ref.m))
         request = FragErase(b"".join([FragmentId(ref.id, segment, shard).pack() for segment, shard in places]))
-        await asyncio.gather(*(self._erase(node, request) for node in self._peers.live()), return_exceptions=True)
+        await asyncio.gather(*(self._erase(node, request) for node in self._written_to(ref)), return_exceptions=True)
+
+    def _written_to(self, ref: BlobRef) -> Sequence[NodeId]:
+        """Nodes that are up and may have been given a shard."""
+        topology, likely = self._peers.topology, set[NodeId]()
+        for segment in range(ref.segments):
+            nodes = topology.likely_holders(topology.partition_of_blob(ref.id, segment))
+            if sum(map(self._peers.takes_data, nodes)) < ref.k + ref.m:
+                return self._peers.live()
+            likely.update(nodes)
+        return [node for node in self._peers.live() if node in likely]
 
     async def _erase(self, node: NodeId, request: FragErase) -> None:
         """A disk that this very write has filled takes no erase until the room of its aborted streams is back."""

@@ -63,6 +63,10 @@ class Topology:
         }
         self._meta_views: dict[int, MetaView] = {}
         self._hastened: frozenset[int] = frozenset()
+        self._former: _Placement | None = None  # of data, under the last other layout that was seen
+        if before is not None:
+            is_same = before.epoch == self.epoch or before.map.newest.layout.data == cluster_map.newest.layout.data
+            self._former = before._former if is_same else before._data[before.epoch]
         if before is not None and before._hastened and before.map.next == cluster_map.next:
             self._hastened = before._hastened
         if before is not None and before.map.nodes == cluster_map.nodes:
@@ -110,6 +114,16 @@ class Topology:
         the fullest has at home, as they do for an owner that is out."""
         placement = self._data[self.epoch]
         return placement.by_zone(partition, placement.handoff(partition), beside)
+
+    def likely_holders(self, partition: int) -> Owners:
+        """The owners of data and as many stand-ins, so one for each of their zones: where shards are written, unless
+        these are away or full. In a large cluster that is few nodes, in a small one all."""
+        placement = self._data[self.epoch]
+        return (*placement.owners(partition), *placement.handoff(partition)[: self.code.shards])
+
+    def former_holders(self, partition: int) -> Owners:
+        """Its owners before the last change of the layout, if this process saw that; they may be members no more."""
+        return self._former.owners(partition) if self._former is not None else ()
 
     def fits(self, partition: int, node: NodeId, beside: Sequence[NodeId]) -> bool:
         """Is it one of those that come first in `handoff`? Then a shard is as safe there as at home."""

@@ -1,7 +1,8 @@
-"""Deleting the fragments of a blob on every node, and of orphans no more than allowed. Who calls has the proof (INV-7).
+"""Deleting the fragments of a blob, and of orphans no more than allowed. Who calls has the proof (INV-7).
 
-Every node is asked, as copies may lie anywhere. So that this does not cost a message for each node and blob, what is
-deleted side by side goes together.
+Copies may lie anywhere, so every node is asked; but where all shards are listed only their holders, and those that are
+likely to have one. That spares a large cluster most messages. A surplus copy that it misses is an orphan later.
+So that this does not cost a message for each node and blob, what is deleted side by side goes together.
 """
 
 from __future__ import annotations
@@ -10,14 +11,13 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.ports import Clock
-from objstore.repair.inventory import SEGMENT_BYTES, Inventory
+from objstore.repair.inventory import SEGMENT_BYTES, Inventory, segments_of
 from objstore.wire.messages import FragDelete, FragErase, Ok
 
 log = logging.getLogger(__name__)
@@ -129,29 +129,33 @@ class Deletion:
         return len(await self.blobs(refs)) == len({ref.id for ref in refs})
 
     async def blobs(self, refs: Sequence[BlobRef]) -> set[BlobId]:
-        """Those of which every member that is not out has confirmed that it holds nothing."""
+        """Those of which every node that is asked and not out has confirmed that it holds nothing."""
         gone: set[BlobId] = set()
         for first in range(0, len(refs), BLOBS_AT_ONCE):
             some = refs[first : first + BLOBS_AT_ONCE]
-            gone |= await self._erase({ref.id: partial(_fragments_of, ref) for ref in some})
+            gone |= await self._erase({ref.id: (list(segments_of(ref)), ref.k + ref.m) for ref in some})
         return gone
 
     async def orphan(self, blob: BlobId, segments: Sequence[bytes], shards: int) -> None:
         """Of which nobody has said that it may go: so if they are many, something may be wrong here."""
         if self._breaker.allows(self._clock.monotonic(), len(segments) * shards):
-            await self._erase({blob: partial(_fragments, segments, shards)})
+            await self._erase({blob: (segments, shards)})
         else:
             self.tripped = True
 
-    async def _erase(self, wanted: Mapping[BlobId, Callable[[], list[bytes]]]) -> set[BlobId]:
-        """As `blobs`. `wanted`: gives the fragments of each; while a node is away most tries ask nobody."""
+    async def _erase(self, wanted: Mapping[BlobId, tuple[Sequence[bytes], int]]) -> set[BlobId]:
+        """As `blobs`. `wanted`: the segments of each, and how many shards these have."""
         confirmed = {blob: self._gone_from.setdefault(blob, {}) for blob in wanted}
         topology = self._inventory.topology
-        members = {node for node in topology.node_ids if node not in topology.map.newest.out}
-        owed = {node: [blob for blob in wanted if node not in confirmed[blob]] for node in topology.node_ids}
+        members = set(topology.node_ids).difference(topology.map.newest.out)
+        holders = {blob: self._holders(*what) for blob, what in wanted.items()}
+        owed: dict[NodeId, list[BlobId]] = {}
+        for blob, nodes in holders.items():
+            for node in nodes.difference(confirmed[blob]):
+                owed.setdefault(node, []).append(blob)
 
         async def one(node: NodeId) -> None:
-            fragments = [fragment for blob in owed[node] for fragment in wanted[blob]()]
+            fragments = [fragment for blob in owed[node] for fragment in _fragments(*wanted[blob])]
             try:
                 for first in range(0, len(fragments), FRAGMENTS_PER_CALL):
                     await self._together.erase(node, fragments[first : first + FRAGMENTS_PER_CALL])
@@ -161,13 +165,19 @@ class Deletion:
             for blob in owed[node]:
                 confirmed[blob][node] = None
 
-        if asked := [node for node, blobs in owed.items() if blobs and self._calls.is_up(node)]:
+        if asked := [node for node in topology.node_ids if node in owed and self._calls.is_up(node)]:
             await in_parallel(len(asked), asked, one)
-        return {blob for blob, nodes in confirmed.items() if members <= nodes.keys()}
+        return {blob for blob, nodes in confirmed.items() if holders[blob] & members <= nodes.keys()}
 
-
-def _fragments_of(ref: BlobRef) -> list[bytes]:
-    return _fragments([ref.id + number.to_bytes(4, "big") for number in range(ref.segments)], ref.k + ref.m)
+    def _holders(self, segments: Sequence[bytes], shards: int) -> set[NodeId]:
+        inventory, nodes = self._inventory, set[NodeId]()
+        for segment in segments:
+            copies = inventory.shards_listed(segment)
+            if len({shard for shard, _ in copies}) < shards:
+                return set(inventory.topology.node_ids)
+            nodes.update(inventory.topology.likely_holders(inventory.partition_of(segment)))
+            nodes.update([node for _, node in copies])
+        return nodes
 
 
 def _fragments(segments: Sequence[bytes], shards: int) -> list[bytes]:

@@ -1,7 +1,7 @@
 """Garbage collection: what nothing needs any more goes, and only on proof (INV-7).
 
     retired   a register says "no longer mine" since longer than the delay. A linearizable read confirms that this
-              is chosen; then the fragments go on every node, and last the entry in the register. A node that is out
+              is chosen; then the fragments go from their nodes, and last the entry in the register. A node that is out
               is not waited for (the entries would pile up); what it brings back are orphans.
     lent      what a key has lent to others by renames and clones comes back when they do not name it, and is retired
               then; renames that were cut short are settled: objstore/engine/moving.py.

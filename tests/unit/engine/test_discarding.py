@@ -25,9 +25,6 @@ class Refusing:
         self._errors = errors
         self.asked: Counter[str] = Counter()
 
-    def live(self) -> list[str]:
-        return list(self._errors)
-
     async def call(self, node: str, request: FragErase) -> None:
         self.asked[node] += 1
         if self._errors[node]:
@@ -41,6 +38,7 @@ def test_only_a_full_node_is_asked_again_and_not_for_ever(monkeypatch: pytest.Mo
 
     async def run() -> None:
         writer = writing.BlobWriter(cast(Peers, peers))
+        monkeypatch.setattr(writer, "_written_to", lambda ref: ["sound", "dead", "relieved", "full"])
         writer.discard((BlobRef(BlobId(bytes(16)), 1, "zfec", 4, 2, 4096, 1 << 20),))
         await writer.close()
 
