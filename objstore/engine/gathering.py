@@ -104,7 +104,7 @@ class SegmentSource:
                         self.in_trouble.set_result(None)
                     if len(got) + sum([any(map(self._peers.is_up, self.candidates(s))) for s in pending]) < k:
                         ticket.give_back()  # they are not just late: reads of other objects need not wait for this
-                    await asking.unless_enough(self._look(looks, is_degraded=asking.is_degraded))
+                    await asking.unless_enough(self._look(looks, asking))
                     looks += 1
                     asking.tried = {*got, *pending}
                 elif not pending or (loop.time() >= deadline and asking.is_hopeless):
@@ -113,20 +113,25 @@ class SegmentSource:
             asking.close()
         return got, narrow
 
-    async def _look(self, looks: int, *, is_degraded: bool) -> None:
+    async def _look(self, looks: int, asking: _Asking) -> None:
         """After so many in vain. The first asks only who has a lease; what this process knows of leases may be out of
         date, above all while the coordinator is away. Nodes that are unlikely to have a shard may be hundreds: they are
-        asked if the others have too few, and never for shards that are only late."""
+        asked if the others have too few or are slow to say, never for shards that are only late."""
         if looks:
             await asyncio.sleep(LOOK_AGAIN_S * looks)
         topology = self._peers.topology
         nodes = [node for node in topology.node_ids if looks or self._peers.has_lease(node)]
         likely = {*topology.likely_holders(self._partition), *topology.former_holders(self._partition)}
-        if looks and is_degraded:
+        if looks and asking.is_degraded:
             likely.update(nodes)
-        found = await self._locate_all([node for node in nodes if node in likely])
-        if is_degraded and len(found) < self.ref.k:
-            await self._locate_all([node for node in nodes if node not in likely])
+        first = asyncio.create_task(self._locate_all([node for node in nodes if node in likely]))
+        try:
+            await asyncio.wait([first], timeout=HEDGE_S if asking.is_degraded else None)
+            if asking.is_degraded and (not first.done() or len(first.result()) < self.ref.k):
+                await self._locate_all([node for node in nodes if node not in likely])
+            await first
+        finally:
+            first.cancel()
 
     def _looks_max(self) -> int:
         is_gone = self._peers.is_gone

@@ -116,8 +116,8 @@ class Topology:
         return placement.by_zone(partition, placement.handoff(partition), beside)
 
     def likely_holders(self, partition: int) -> Owners:
-        """The owners of data and as many stand-ins, so one for each of their zones: where shards are written, unless
-        these are away or full. In a large cluster that is few nodes, in a small one all."""
+        """The owners of data and as many stand-ins: where shards are written, unless these are away or full. In a large
+        cluster that is few nodes, in a small one all."""
         placement = self._data[self.epoch]
         return (*placement.owners(partition), *placement.handoff(partition)[: self.code.shards])
 

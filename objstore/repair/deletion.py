@@ -1,7 +1,7 @@
 """Deleting the fragments of a blob, and of orphans no more than allowed. Who calls has the proof (INV-7).
 
-Copies may lie anywhere, so every node is asked; but where all shards are listed only their holders, and those that are
-likely to have one. That spares a large cluster most messages. A surplus copy that it misses is an orphan later.
+Nodes are asked that have listed a copy or are likely to have one: in a small cluster that is all. Copies may lie
+anywhere, so where a shard is not listed the first try goes to everybody. A copy that is missed is an orphan later.
 So that this does not cost a message for each node and blob, what is deleted side by side goes together.
 """
 
@@ -148,7 +148,7 @@ class Deletion:
         confirmed = {blob: self._gone_from.setdefault(blob, {}) for blob in wanted}
         topology = self._inventory.topology
         members = set(topology.node_ids).difference(topology.map.newest.out)
-        holders = {blob: self._holders(*what) for blob, what in wanted.items()}
+        holders = {blob: self._holders(*what, is_first=not confirmed[blob]) for blob, what in wanted.items()}
         owed: dict[NodeId, list[BlobId]] = {}
         for blob, nodes in holders.items():
             for node in nodes.difference(confirmed[blob]):
@@ -169,11 +169,11 @@ class Deletion:
             await in_parallel(len(asked), asked, one)
         return {blob for blob, nodes in confirmed.items() if holders[blob] & members <= nodes.keys()}
 
-    def _holders(self, segments: Sequence[bytes], shards: int) -> set[NodeId]:
+    def _holders(self, segments: Sequence[bytes], shards: int, *, is_first: bool) -> set[NodeId]:
         inventory, nodes = self._inventory, set[NodeId]()
         for segment in segments:
             copies = inventory.shards_listed(segment)
-            if len({shard for shard, _ in copies}) < shards:
+            if is_first and len({shard for shard, _ in copies}) < shards:
                 return set(inventory.topology.node_ids)
             nodes.update(inventory.topology.likely_holders(inventory.partition_of(segment)))
             nodes.update([node for _, node in copies])

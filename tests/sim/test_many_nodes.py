@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any
 
 import pytest
 from msgspec import structs
 
+from objstore.model import limits
 from objstore.model.cluster import View, encode_map
 from objstore.model.errors import IncompleteBody
 from objstore.model.ids import NodeId
 from objstore.model.manifest import BlobRef
 from objstore.node.service import NodeService
+from objstore.repair.inventory import Inventory
 from objstore.wire.messages import FragErase, FragLocate, FragRead, Named, Request, decode_request
 from tests.sim.loop import run
 from tests.unit.repair.rig import SETTINGS, MappedCluster, Repaired, body, get, machine_of
@@ -34,21 +36,27 @@ class Large:
         self.data = sim.random.randbytes(SIZE)
         self.asked: defaultdict[type, set[NodeId]] = defaultdict(set)
         self.read_s = 0.0
+        self.hanging: set[NodeId] = set()
 
-    async def put(self, *, far: bool = False) -> BlobRef:
-        """`far`: past all likely holders, as if these were full."""
-        topology = self.peers.topology
+    async def put(self, far: int = 0) -> BlobRef:
+        """`far`: so many shards go past all likely holders, as if these were full."""
+        topology, owners = self.peers.topology, self.peers.topology.data_owners
 
         def stand_ins(partition: int, *_: object) -> tuple[NodeId, ...]:
-            return topology.handoff(partition)[-6:]
+            return (*topology.handoff(partition)[-6:][:far], *owners(partition)[far:])
 
         with pytest.MonkeyPatch.context() as patch:
-            if far:
-                patch.setattr(topology, "data_owners", stand_ins)
+            patch.setattr(topology, "data_owners", stand_ins)
             return (await self.engine.put_object("b", "k", body(self.data), SIZE, {})).blobs[0]
 
     async def read(self) -> None:
         assert await get(self.engine, "b", "k") == self.data
+
+    def in_order(self, ref: BlobRef, segment: int = 0) -> tuple[NodeId, ...]:
+        """Owners, then stand-ins."""
+        topology = self.peers.topology
+        partition = topology.partition_of_blob(ref.id, segment)
+        return (*topology.data_owners(partition), *topology.handoff(partition))
 
     def fragments(self) -> int:
         return sum(machine.service.stats().fragments for machine in self.sim.machines if machine.service)
@@ -68,8 +76,8 @@ def with_large(monkeypatch: pytest.MonkeyPatch) -> Callable[[Case], None]:
             async def watched(node: NodeService, request: Request, payload: Any) -> Any:
                 kind = type(decode_request(request.request) if isinstance(request, Named) else request)
                 large.asked[kind].add(node.id)
-                if kind is FragRead:
-                    await asyncio.sleep(large.read_s)
+                if kind in (FragRead, FragLocate):
+                    await asyncio.sleep(60 if node.id in large.hanging else large.read_s * (kind is FragRead))
                 return await handle(node, request, payload)
 
             monkeypatch.setattr(NodeService, "handle", watched)
@@ -89,12 +97,20 @@ def test_shards_that_are_only_late_are_not_looked_for_everywhere(with_large: Cal
     with_large(case)
 
 
-def test_shards_that_are_far_are_found_by_the_first_look(with_large: Callable[[Case], None]) -> None:
+@pytest.mark.parametrize(
+    ("far", "hanging", "within_s"),
+    [(6, [], 0.2), (3, [], 0.2), (6, [6, 12], 2.5), (6, range(6), 5.0)],
+    ids=["all", "some", "beside a likely node and another that hang", "while their owners hang"],
+)
+def test_shards_that_are_far_are_found(
+    with_large: Callable[[Case], None], far: int, hanging: Sequence[int], within_s: float
+) -> None:
     async def case(large: Large) -> None:
-        await large.put(far=True)
+        nodes = large.in_order(await large.put(far))
+        large.hanging = {nodes[place] for place in hanging}
         began = large.sim.loop.time()
         await large.read()
-        assert len(large.asked[FragLocate]) == NODES and large.sim.loop.time() - began < 0.2  # virtual time
+        assert len(large.asked[FragLocate]) == NODES and large.sim.loop.time() - began < within_s  # virtual time
 
     with_large(case)
 
@@ -133,35 +149,58 @@ def test_a_write_that_fails_is_erased_where_it_may_be(with_large: Callable[[Case
     with_large(case)
 
 
-@pytest.mark.parametrize(("far", "asked"), [(False, LIKELY), (True, LIKELY + 6)])
+@pytest.mark.parametrize(("far", "asked"), [(0, LIKELY), (6, LIKELY + 6)])
 def test_garbage_goes_from_its_holders_and_waits_for_no_others(
-    with_large: Callable[[Case], None], far: bool, asked: int
+    with_large: Callable[[Case], None], far: int, asked: int
 ) -> None:
     async def case(large: Large) -> None:
-        ref, topology = await large.put(far=far), large.peers.topology
+        nodes = large.in_order(await large.put(far))
         await large.engine.delete_object("b", "k")
         await Repaired(large.sim, replace(SETTINGS, out_after_s=600.0)).start("r1")
         await asyncio.sleep(SETTINGS.garbage_delay_s - 1)
-        other = machine_of(large.sim, topology.handoff(topology.partition_of_blob(ref.id, 0))[6])
-        large.sim.kill(other)
+        likely, other = [machine_of(large.sim, node) for node in nodes[LIKELY - 1 : LIKELY + 1]]
+        for machine in (likely, other):
+            large.sim.kill(machine)
         assert large.fragments() == 6
         await asyncio.sleep(10)
         assert not large.fragments()
-        await large.sim.start_node(other)
-        await asyncio.sleep(10)
+        for machine in (likely, other):
+            await large.sim.start_node(machine)
+            await asyncio.sleep(10)
         assert len(large.asked[FragErase]) == asked
 
     with_large(case)
 
 
-def test_garbage_that_is_not_listed_is_erased_everywhere(
+def test_garbage_of_which_a_shard_is_not_listed_is_erased_everywhere(
     with_large: Callable[[Case], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def case(large: Large) -> None:
-        await large.put(far=True)
+        await large.put(far=1)
         await large.engine.delete_object("b", "k")
-        monkeypatch.setattr("objstore.repair.inventory.Inventory._add", lambda *_: None)
+        add = Inventory._add
+        monkeypatch.setattr(Inventory, "_add", lambda it, node, fragment: fragment[-1] and add(it, node, fragment))
         await Repaired(large.sim).start("r1")
+        await asyncio.sleep(SETTINGS.garbage_delay_s + 5)
+        assert not large.fragments()
+
+    with_large(case)
+
+
+@pytest.mark.parametrize("is_garbage", [False, True])
+def test_each_segment_is_erased_where_it_is(
+    with_large: Callable[[Case], None], monkeypatch: pytest.MonkeyPatch, is_garbage: bool
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_SIZE", SIZE // 5)
+
+    async def case(large: Large) -> None:
+        ref = await large.put()
+        assert large.fragments() == 5 * 6
+        if is_garbage:
+            await large.engine.delete_object("b", "k")
+            await Repaired(large.sim).start("r1")
+        else:
+            large.engine._writer.discard((ref,))
         await asyncio.sleep(SETTINGS.garbage_delay_s + 5)
         assert not large.fragments()
 

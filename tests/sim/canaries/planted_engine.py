@@ -35,7 +35,7 @@ CANARIES = (
     Canary(
         "handoff forgotten",
         GATHERING,
-        (Edit("await self._locate_all(everybody=looks > 0)", "pass"),),
+        (Edit("likely = {*topology.likely_holders(", "return\n        likely = {*topology.likely_holders("),),
         "ambush handoff",
         "a read looks for shards where they belong only, not where they were handed off",
         limit=20,

@@ -134,7 +134,8 @@ def test_nodes_that_are_not_upgraded_yet_delete_as_well() -> None:
 
 def test_a_blob_is_gone_when_every_member_has_said_so_and_nobody_is_asked_twice() -> None:
     topology = SimpleNamespace(node_ids=(ONE, TWO), map=SimpleNamespace(newest=SimpleNamespace(out=())))
-    inventory: Any = SimpleNamespace(topology=topology, shards_listed=lambda segment: [])
+    topology.likely_holders = lambda partition: (ONE, TWO)
+    inventory: Any = SimpleNamespace(topology=topology, partition_of=len, shards_listed=lambda segment: [])
     refs = [BlobRef(BlobId(bytes([n]) * 16), 15, "zfec", 4, 2, 1, 10) for n in range(2 * BLOBS_AT_ONCE + 1)]
 
     async def main() -> None:
