@@ -31,7 +31,8 @@ from objstore.register.scan import FLAT, Rollup, after, agreed, vouches
 from objstore.register.trail import brought_up
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, Reply
 
-HEDGE_S = 0.1
+HEDGE_S = 0.1  # then other replicas are asked too,
+BUSY_S = 1.0  # ... or up to this where many are late: see `_patience_s`
 
 Starts: TypeAlias = Mapping[int, bytes]  # partition -> first name
 
@@ -118,7 +119,7 @@ async def _by_poll(
 async def _told(
     peers: Peers, what: Range, starts: Starts, since: Mapping[int, bytes], poll: Poll
 ) -> tuple[dict[int, Page], list[NodeId]]:
-    """By their tellers; and who of these is late, when none has answered for HEDGE_S."""
+    """By their tellers; and who of these is late, when none has answered in time."""
     asks: dict[NodeId, list[PageAsk]] = {}
     for partition, start in starts.items():
         tag = poll.topology.meta_view(partition).tag
@@ -135,11 +136,18 @@ async def _told(
 
     for node, its in tuple(asks.items()):
         peers.send(node, RegPages(what.bucket, what.space, what.end, what.limit, its, *what.rollup), b"", hear)
-    awaited = 0
+    awaited, now = 0, asyncio.get_running_loop().time
+    began = now()
     while asks and len(asks) != awaited:
         awaited = len(asks)
-        await answered.wait(HEDGE_S)
+        await answered.wait(_patience_s(peers, awaited, now() - began))
     return pages, list(asks)
+
+
+def _patience_s(peers: Peers, owing: int, waited_s: float) -> float:
+    """For the next answer of so many nodes. More than m seldom hang at once: they have much to read, tombstones or a
+    cold index, and to ask others too would double that. The last ones may take as long again as those before."""
+    return max(HEDGE_S, BUSY_S - waited_s if owing > peers.topology.code.m else min(waited_s, BUSY_S - waited_s))
 
 
 def _short(what: Range, known: Mapping[int, Page]) -> set[int]:
@@ -216,6 +224,12 @@ class _Asking:
                 tasks |= self._ask(asks)
                 done, tasks = await asyncio.wait(tasks, timeout=HEDGE_S)
                 _check(done)
+                is_busy = len(tasks) > self._peers.topology.code.m
+                while is_busy and tasks and (left_s := min(deadline, began + BUSY_S) - loop.time()) > 0:
+                    left_s = min(left_s, _patience_s(self._peers, len(tasks), loop.time() - began))
+                    done, tasks = await asyncio.wait(tasks, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+                    _check(done)
+                    is_busy = bool(done)
                 asks = self._those_that_differ()
             probes.note(loop.time() - began)
             if self._open:

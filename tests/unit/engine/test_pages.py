@@ -70,7 +70,7 @@ class _Nodes:
     """Peers that answer by node: digests of the page and the partition, one for both, an error, or nothing for ever."""
 
     def __init__(self, answers: dict[NodeId, Any], views: dict[int, MetaView]) -> None:
-        self.topology = SimpleNamespace(meta_view=views.__getitem__)
+        self.topology = SimpleNamespace(meta_view=views.__getitem__, code=SimpleNamespace(m=2))
         self.answers = answers
         self.asked: list[NodeId] = []
         self.read = 0  # pages told

@@ -28,10 +28,11 @@ from objstore.engine.vouching import TRUSTED_S
 from objstore.model.clock import Ballot
 from objstore.model.errors import NoSuchKey
 from objstore.model.records import ListEntry, Space, encode
-from objstore.wire.messages import RegAccept, RegPages, RegPrepare, RegReads, Request
+from objstore.wire.messages import RegAccept, RegPaged, RegPages, RegPrepare, RegReads, Request
 from tests.sim.boards import SimBoards
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
+from tests.sim.network import SimTransport
 from tests.unit.repair.rig import body
 
 KEYS = [f"k{number:02d}" for number in range(20)]
@@ -502,6 +503,30 @@ def test_the_parts_of_an_upload_are_looked_for_in_one_partition(play: Callable[[
             await lister.sim.engines[1].put_part("b", "key", upload, number, body(b"x"), 1)
         assert len((await lister.engine.list_parts("b", "key", upload)).parts) == 3
         assert len({ask.partition for one in lister.asked if isinstance(one, RegPages) for ask in one.asks}) == 1
+
+    play(script)
+
+
+@pytest.mark.parametrize("polls", [True, False])
+def test_where_all_are_slow_to_read_rows_no_page_is_asked_for_twice(
+    play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch, polls: bool
+) -> None:
+    async def script(lister: Lister) -> None:
+        if not polls:
+            monkeypatch.setattr(lister.engine.registers, "still", None)
+        call = SimTransport.call
+
+        async def slow(transport: SimTransport, address: str, *rest: Any, **named: Any) -> Any:
+            answer = await call(transport, address, *rest, **named)
+            if isinstance(answer[0], RegPaged):
+                await asyncio.sleep(3 * HEDGE_S + 0.02 * int(address.partition(":")[0][-1]))
+            return answer
+
+        monkeypatch.setattr(SimTransport, "call", slow)
+        lister.asked.clear()
+        assert (await lister.engine.list_objects("b", delimiter="-")).keys == KEYS
+        told = [ask.partition for one in lister.asked if isinstance(one, RegPages) for ask in one.asks if ask.tell]
+        assert len(told) == len(set(told)) > 1
 
     play(script)
 
