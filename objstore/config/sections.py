@@ -148,7 +148,7 @@ class RepairSection:
     down_after_s: float = _key(5.0, seconds(0.1))
     out_after_s: float = _key(600.0, seconds(0.1))
     bandwidth: Budget = _key("auto", BANDWIDTH)  # bytes/s
-    garbage_delay_s: float = _key(60.0, seconds(0.1))
+    garbage_delay_s: float = _key(limits.GARBAGE_DELAY_S, seconds(0.1))
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from objstore.engine.append import Appends
 from objstore.engine.buckets import Buckets
 from objstore.engine.cloning import Clones
 from objstore.engine.folders import Folders
+from objstore.engine.keystate import seems_collected
 from objstore.engine.listed import Listed
 from objstore.engine.lists import Lists
 from objstore.engine.metering import Guarded, Metered
@@ -133,8 +134,9 @@ class Engine(Operations):
         self._writer = BlobWriter(peers, starved_s)
         self.diverted = self._writer.diverted
         registers = Registers(
-            peers, clock, random, copying=True, boards=boards, room_bytes=room_bytes, starved_s=starved_s
-        )
+            peers, clock, random, copying=True, boards=boards, room_bytes=room_bytes, starved_s=starved_s,
+            is_overdue=seems_collected,
+        )  # fmt: skip
         super().__init__(registers, self._writer, self._reader, clock, random, usage)
         self._reachability = Reachability(peers, clock)
         self.reach = self._reachability.check

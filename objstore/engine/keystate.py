@@ -61,6 +61,13 @@ def state_of(body: bytes) -> KeyState:
     return decode(body, KeyState) if body else _NOTHING
 
 
+def seems_collected(value: Value, now_ms: int) -> bool:
+    """It names garbage, and has rested for so long that all of that is due."""
+    register = register_of(value.state)
+    written_ms = register.ops[-1].ballot_time >> 16 if register.ops else 0
+    return written_ms + 1000 * limits.GARBAGE_DELAY_S < now_ms and bool(state_of(register.body).retired)
+
+
 def state_in(value: Value) -> KeyState:
     """For readers, who share it: nothing in it may change. An object of many parts is fetched in as many ranges, and to
     decode 10,000 takes longer than to send 8 MiB; so the last large ones are kept."""

@@ -69,10 +69,13 @@ class Registers:
         boards: Boards | None = None,
         room_bytes: int = 0,
         starved_s: Starved = never_starved,
+        is_overdue: Callable[[Value, int], bool] = lambda value, now_ms: False,
     ) -> None:
         """`copying`: keep what is written, or read with its data, to tell it again while nothing changes; and what it
         takes to write in one round (`_write_short`). `boards`: by which nodes of this machine say that nothing has.
-        `room_bytes`: for these copies, and as much for what lists have read, if that is more than they have anyway."""
+        `room_bytes`: for these copies, and as much for what lists have read, if that is more than they have anyway.
+        `is_overdue`: of the value of an object, whether others will have written since; one round would be in vain."""
+        self._is_overdue = is_overdue
         self._peers = peers
         self.admission = peers.admission
         self._stile = peers.admission.stile
@@ -300,7 +303,9 @@ class Registers:
         if self._reservations is not None:
             target = self._target(key)
             promised = last = self._written.take(target)  # whatever is written now ends it
-            if may_be_short and promised is None:
+            if last and key.space == _OBJECT and self._is_overdue(last.value, self._clock.wall_ms()):
+                promised = None
+            elif may_be_short and promised is None:
                 promised = reserved = self._reservations.take(target)
             if may_be_short and promised is not None:
                 done, first_accept = await self._write_short(key, target, promised, decide, deadline)
@@ -379,8 +384,10 @@ class Registers:
         and be the third. Nor where replicas are full: they say so with a promise only."""
         assert self._reservations is not None
         found = Ballot.unpack(machine.found)
+        if found == ZERO:
+            self._written.note_floor(machine.target.partition, machine.floor)
         if found == ZERO or (reserved is not None and found == reserved.ballot):
-            self._reservations.created(machine.target, reserved)
+            self._reservations.created(machine.target, reserved, machine.floor)
         if not machine.full and (found == ZERO or found.is_of(machine.ballot.proposer)):
             self._written.keep(machine.target, machine.ballot, done.value)
 

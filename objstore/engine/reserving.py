@@ -74,6 +74,7 @@ class _Held(NamedTuple):
     names: Names
     until_s: float  # monotonic
     looked_at: int  # registers
+    floor: bytes  # as it was then
 
 
 @dataclass(slots=True)
@@ -113,15 +114,16 @@ class Reservations:
         partition.served += 1
         return held.reserved
 
-    def created(self, target: Target, tried: Promised | None = None) -> None:
+    def created(self, target: Target, tried: Promised | None = None, floor: bytes = b"") -> None:
         """The register was absent, and was written in two rounds. `tried`: after one under this reservation, which was
-        not enough: somebody else has reserved the partition, or does not answer."""
+        not enough: somebody else has reserved the partition, or does not answer. `floor`: of the partition; if that has
+        risen, names that the reservation knows of are gone, and the keys that come are such."""
         partition = self._partitions.get(target.partition)
         if partition is None:
             partition = self._partitions[target.partition] = _Partition()
         if partition.held is not None:
             partition.held.names.add(target.key)
-            if partition.held.reserved is tried:
+            if partition.held.reserved is tried or floor > partition.held.floor:
                 self._let_go(target.partition)
             return
         partition.created += 1
@@ -187,7 +189,7 @@ class Reservations:
         self._ballots.observe(ballot)  # what is written under it is later
         floors = await asyncio.gather(*(self._look(node, target, names) for node in nodes))
         until_s = self._clock.monotonic() + AGE_MAX_S
-        return _Held(target.tag, Promised(ballot, forgotten(max(floors))), names, until_s, sum(counts))
+        return _Held(target.tag, Promised(ballot, forgotten(max(floors))), names, until_s, sum(counts), max(floors))
 
     def _ballot(self) -> Ballot:
         """One that no write has. (Twice the same is refused, by one of each majority.)"""

@@ -43,6 +43,7 @@ PARTITION_BITS_MAX = 16
 
 OPS_KEPT_MAX = 128  # results of recent operations in a register, for retries
 OPS_KEPT_MS = 60_000  # ... and how long (by ballot clock); pruning is safe at any value, see register/DESIGN.md
+GARBAGE_DELAY_S = 60.0  # by default, from the moment a blob is retired to the deletion of its fragments
 WRITE_TIME_MAX_MS = 86_400_000  # of one PUT, up to its commit; the same in all processes and releases (INV-7)
 
 OPERATION_TIMEOUT_S = 5.0  # without a quorum the answer is a 503 within this

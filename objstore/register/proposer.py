@@ -321,6 +321,7 @@ class WriteRound(_Round):
         self._room = QuorumTracker(target.sets)  # of the first answer of each
         self.full: set[NodeId] = set()  # promised, and have no room
         self.found = _NOTHING  # the highest ballot of the majority that promised
+        self.floor = _NOTHING  # ... and its highest floor, if there was none
         self._phase = "prepare"
 
     def start(self) -> list[Send]:
@@ -377,6 +378,8 @@ class WriteRound(_Round):
         assert top < self._packed, "INV-3: nobody promises below what he has accepted"
         holders = [node for node, reply in self._replies.items() if reply.state.accepted == top]
         self.found = top
+        if top == _NOTHING:
+            self.floor = max([reply.state.floor for reply in self._replies.values()])
         value = self._replies[holders[0]].value if top != _NOTHING else _absent(self._replies.values())
         self._decision = decision = self._decide(value)
         self._changes = decision.value is not None and decision.value != value

@@ -3,6 +3,8 @@
 A majority has accepted that value under a ballot of ours, and so refuses all below it. The ballot that follows has the
 same promise, as no other lies between. Only under the same layout tag: a new owner would take it for a register that
 was forgotten since, as he may not know the floor yet.
+
+A try that is refused costs a round. So a tombstone is not built on once its partition has a floor that stands for it.
 """
 
 from __future__ import annotations
@@ -14,7 +16,8 @@ import msgspec
 
 from objstore.model.clock import Ballot
 from objstore.model.limits import MIB
-from objstore.model.records import Value
+from objstore.model.records import Register, Value, decode
+from objstore.register.forgetting import tombstone
 from objstore.register.proposer import Promised, Target
 
 BYTES_MAX: Final = 32 * MIB
@@ -40,6 +43,7 @@ class Written:
         self._last: OrderedDict[bytes, _Last] = OrderedDict()  # the oldest first
         self._data_bytes = 0
         self._data: OrderedDict[bytes, bytes] = OrderedDict()  # of some of these, in the same order
+        self._floors: dict[int, bytes] = {}  # by partition
 
     def keep(self, target: Target, ballot: Ballot, value: Value) -> None:
         """A majority has accepted `value` under `ballot`, which is ours."""
@@ -68,10 +72,18 @@ class Written:
         self._data_bytes -= len(data)
         ballot = Ballot.unpack(taken.ballot)
         following = ballot.following
-        if following is None:
+        if following is None or (not taken.listing and self._seems_forgotten(taken, target.partition)):
             return None
         promised = Promised(following, Value(taken.listing, taken.state, data), taken.is_bare or bool(data))
         return promised if taken.tag == target.tag else None
+
+    def note_floor(self, partition: int, floor: bytes) -> None:
+        self._floors[partition] = floor
+
+    def _seems_forgotten(self, last: _Last, partition: int) -> bool:
+        floor = self._floors.get(partition, b"")
+        dead = tombstone(last.ballot, decode(last.state, Register)) if last.state and last.ballot <= floor else None
+        return dead is not None and dead.floor <= floor
 
     def give_back(self, target: Target, promised: Promised, found: Value) -> None:
         """What `take` gave, and nothing was sent under. It is of use if the register was `found` as it was left."""

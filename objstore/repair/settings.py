@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from objstore.lifecycle.settings import LifecycleSettings
 from objstore.model.cluster import ErasureCode
-from objstore.model.limits import PARTITION_BITS, WRITE_TIME_MAX_MS
+from objstore.model.limits import GARBAGE_DELAY_S, PARTITION_BITS, WRITE_TIME_MAX_MS
 from objstore.model.survey import Budget
 
 
@@ -28,7 +28,7 @@ class RepairSettings:
     jobs: int = 8  # segments in work at a time; small ones count as less than one
     jobs_per_node: int = 3  # ... that write to one node
     # deletion
-    garbage_delay_s: float = 60.0  # from the moment a blob is retired to the deletion of its fragments
+    garbage_delay_s: float = GARBAGE_DELAY_S
     orphan_age_s: float = WRITE_TIME_MAX_MS / 1000  # fragments that nothing ever referred to
     orphan_round_s: float = 600.0  # between two looks for them, and for what is left of uploads and buckets
     upload_age_s: float = 86_400.0  # how long an upload that has ended, or a deleted bucket, is remembered
