@@ -1,11 +1,17 @@
-"""Delivers what no gateway has: the pending events of all registers, as the survey has found them."""
+"""Delivers what no gateway has: the pending events of all registers, as the survey has found them.
+
+A look goes through all that is pending, and after a long outage of a target that is millions. So the more there is, the
+more rounds live on one look; else to deliver a backlog would take the square of its length.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from heapq import merge
+from itertools import islice
 from math import inf
 
 from objstore.engine.calls import in_parallel
@@ -22,7 +28,8 @@ log = logging.getLogger(__name__)
 
 WIDTH = 32
 PER_ROUND = 2048  # registers
-YIELD_EVERY = 4096
+LOOKED_PER_ROUND = 4096  # registers, on average: some 30 ms
+YIELD_EVERY = 1024
 GRACE_S = 5.0  # from when an event is first seen here: so long it is left to the gateway that wrote it
 
 
@@ -39,11 +46,15 @@ class Sweeper:
         self._grace_s = grace_s
         self._seen: dict[bytes, tuple[int, float]] = {}  # of registers: their oldest event, since when it is known here
         self._failed_at: dict[bytes, float] = {}  # when they were last tried in vain
+        self._due: Iterator[bytes] = iter(())  # what is left of the last look
+        self._rounds = inf  # since then
+        self._counts: dict[str, tuple[int, int]] = {}  # by target, as of then: events, and the time of the oldest
         self.report: list[TargetReport] = []
 
     async def sweep(self, may_act: Callable[[], bool]) -> None:
         """One round."""
-        due = (await self._look())[:PER_ROUND]
+        await self._look_if_due()
+        due = list(islice(self._due, PER_ROUND))
 
         async def one(key: bytes) -> None:
             if not may_act() or not any(self._is_due(key, one) for one in self._pending.get(key, ())):
@@ -57,7 +68,9 @@ class Sweeper:
         probes = self._probes(due)
         await in_parallel(WIDTH, probes, one)
         await in_parallel(WIDTH, [key for key in due if key not in probes], one)
-        await self._look()
+        await self._look_if_due()
+        self._rounds += 1
+        self.report = [self._report(name, *self._counts[name]) for name in sorted(self._counts)]
 
     def _probes(self, due: list[bytes]) -> list[bytes]:
         """Of each target that fails, the register whose turn it is to try it. They go ahead: side by side with others
@@ -72,27 +85,31 @@ class Sweeper:
     def _failed(self, key: bytes) -> None:
         self._failed_at[key] = self._sender.monotonic()
 
-    async def _look(self) -> list[bytes]:
-        """Report what is pending; registers to be delivered now, those that wait longest first. Who has failed goes
-        last: a target that fails is tried with one event, which must not always be the one that it refuses."""
+    async def _look_if_due(self) -> None:
+        """Count what is pending, and line up what can be delivered now, those that wait longest first. Who has failed
+        goes last: a target that fails is tried with one event, which must not always be the one that it refuses."""
+        if self._rounds < len(self._pending) // LOOKED_PER_ROUND:
+            return
         now = self._sender.monotonic()
         counts: dict[str, tuple[int, int]] = dict.fromkeys(self._sender.health, (0, 0))
         before, self._seen = self._seen, {}
         self._failed_at = {key: at for key, at in self._failed_at.items() if key in self._pending}
-        due: list[tuple[float, float, bytes]] = []
+        due: list[list[tuple[float, float, bytes]]] = [[]]  # each sorted by itself
         for number, (key, waiting) in enumerate(list(self._pending.items()), 1):
             if number % YIELD_EVERY == 0:
+                due[-1].sort()
+                due.append([])
                 await asyncio.sleep(0)
             oldest_ms = min(one.oldest_ms for one in waiting)
             known = before.get(key)
             self._seen[key] = known if known is not None and known[0] == oldest_ms else (oldest_ms, now)
             if any(self._is_due(key, one) for one in waiting):
-                due.append((self._failed_at.get(key, -inf), self._seen[key][1], key))
+                due[-1].append((self._failed_at.get(key, -inf), self._seen[key][1], key))
             for one in waiting:
                 events, oldest = counts.get(one.target, (0, 0))
                 counts[one.target] = (events + one.events, min(oldest or one.oldest_ms, one.oldest_ms))
-        self.report = [self._report(name, *counts[name]) for name in sorted(counts)]
-        return [key for *_, key in sorted(due)]
+        due[-1].sort()
+        self._due, self._rounds, self._counts = (key for *_, key in merge(*due)), 0, counts
 
     def _is_due(self, key: bytes, waiting: Waiting) -> bool:
         """Its target can be tried, or it has been tried for long enough. How long an event is left to its gateway goes

@@ -217,6 +217,36 @@ def test_what_a_gateway_wrote_that_died_the_repairer_tells() -> None:
     play(script)
 
 
+def test_a_long_backlog_is_delivered_in_order_by_few_looks(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"PER_ROUND": 2, "LOOKED_PER_ROUND": 4, "YIELD_EVERY": 7, "WIDTH": 1}.items():
+        monkeypatch.setattr(f"objstore.notify.sweeper.{name}", value)
+
+    class Counting(dict[bytes, tuple[Waiting, ...]]):
+        looks = 0
+
+        def items(self) -> Any:
+            self.looks += 1
+            return super().items()
+
+    async def script(store: Store) -> None:
+        await store.begin(courier=False)
+        keys = [f"k{number:02}" for number in range(40)]
+        for key in keys:
+            await store.put(key)
+        pending = Counting(await store.pending(*reversed(keys)))
+        sweeper = Sweeper(store.engine.registers, store.sender, pending, grace_s=0)
+        for done in range(2, len(keys) + 1, 2):
+            await sweeper.sweep(lambda: True)
+            assert [key for key in keys if not await store.events(key)] == keys[:done]
+            for key in keys[done - 2 : done]:  # as the survey does
+                del pending[store.register(key).pack()]
+        assert 3 < pending.looks < 12
+        await sweeper.sweep(lambda: True)
+        assert [(one.pending, one.delivered) for one in sweeper.report if one.name == "hook"] == [(0, 40)]
+
+    play(script)
+
+
 def test_a_target_that_fails_is_left_alone_then_tried_once_and_all_is_told_in_the_end() -> None:
     async def script(store: Store) -> None:
         await store.begin(courier=False)
