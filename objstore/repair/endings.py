@@ -34,6 +34,7 @@ from objstore.model.manifest import BlobRef
 from objstore.model.records import Attempt, PartState, RegisterKey, Space, UploadState, decode, encode
 from objstore.ports import Clock
 from objstore.register.change import Change, Outcome, body_of
+from objstore.repair.comparing import in_turns
 from objstore.repair.deletion import Deletion
 from objstore.repair.inventory import Inventory
 from objstore.repair.record import Record
@@ -187,10 +188,14 @@ class Endings:
         if not ended:
             return []
         left: dict[BucketId, list[bytes]] = {bucket: [] for bucket in ended}
-        for table in list(self._inventory.records.values()):
-            for key, record in table.items():
-                if (bucket := BucketId(key[:16])) in left and record != Record(record.ballot, dead=record.dead):
-                    left[bucket].append(key)
+        inventory = self._inventory
+        for partition in sorted({one for bucket in ended for one in inventory.topology.partitions_of(bucket)}):
+            table = inventory.records.get(partition, {})
+            async for keys in in_turns(list(table)):
+                for key in keys:
+                    record = table.get(key) if (bucket := BucketId(key[:16])) in left else None
+                    if record is not None and record != Record(record.ballot, dead=record.dead):
+                        left[bucket].append(key)
             await give_way()
         for bucket, keys in left.items():
             await self._forget_bucket(bucket, bool(keys))

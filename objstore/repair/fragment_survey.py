@@ -7,7 +7,7 @@ again, it would never end: so nodes are heard while a look goes on, and a list w
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model import limits
 from objstore.model.errors import ObjstoreError, Unreachable
 from objstore.model.ids import NodeId
+from objstore.placement.topology import Topology
 from objstore.ports import Clock
 from objstore.repair.holdings import Holdings
 from objstore.repair.last_read import LastRead
@@ -27,6 +28,7 @@ log = logging.getLogger(__name__)
 WIDTH = 16  # calls in flight
 LIST_LIMIT = 8192
 NEIGHBOURS = 64  # partitions that a node is asked for at once: most lists are short, and a call costs more
+FORGOTTEN_AT_ONCE = 16  # lists of a former member, in one look
 TAKEN_AT_ONCE = 500  # changes in a slice
 
 _Signature = tuple[int, int]  # of a partition on a node: the start of its process, and changes since
@@ -48,6 +50,7 @@ class FragmentSurvey:
         self._level: dict[NodeId, NodeStatsReply] = {}
         self._heard: dict[NodeId, _Heard] = {}
         self._listed: dict[NodeId, set[int]] = {}  # partitions that were read since a node began to tell changes
+        self._forgotten = 0  # the partition whose turn it is
 
     def hurry(self) -> None:
         """Partitions that change all the time are due, too."""
@@ -86,6 +89,19 @@ class FragmentSurvey:
             if node in self._level or all(look.rests for look in self._looks[node]):
                 self._level[node] = counters
         return not any(due.values())
+
+    async def forget_former(self, topology: Topology, flawed: Container[bytes]) -> None:
+        """Some lists of nodes that are members no more, or each replaced disk would stay in memory. Not while a segment
+        of a list is `flawed`: people are told where its shards were."""
+        holdings, first, partitions = self._holdings, self._forgotten, topology.map.partitions
+        for node in sorted(set(holdings.nodes()).difference(topology.node_ids)):
+            for table in (self._looks, self._level, self._heard, self._listed):
+                table.pop(node, None)  # should it join again, all is read
+            self._forgotten = (first + FORGOTTEN_AT_ONCE) % partitions
+            for partition in range(first, min(first + FORGOTTEN_AT_ONCE, partitions)):
+                if not any(fragment[:-1] in flawed for fragment in holdings.of_partition(node, partition)):
+                    holdings.forget(node, partition)
+                await give_way()
 
     def _begin_empty(self, node: NodeId, stats: NodeStatsReply, partitions: int) -> None:
         """Of a node that is new here and holds nothing no list is read. What has come since `stats` shows in the

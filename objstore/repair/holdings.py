@@ -88,6 +88,22 @@ class Holdings:
     def count(self, node: NodeId) -> int:
         return self._counts.get(node, 0)
 
+    def nodes(self) -> list[NodeId]:
+        """Those of which something is kept."""
+        return list(self._counts)
+
+    def of_partition(self, node: NodeId, partition: int) -> list[bytes]:
+        return split(self._lists.get((node, partition), b""))
+
+    def forget(self, node: NodeId, partition: int) -> None:
+        """As if it had never told."""
+        self.set_list(node, partition, b"")
+        for table in (self._lists, self._read_at):
+            table.pop((node, partition), None)
+        if not self.count(node):
+            self._counts.pop(node, None)
+            self._noted.pop(node, None)
+
     def all_on(self, node: NodeId) -> Iterator[bytes]:
         for (holder, _), fragments in self._lists.items():
             if holder == node:

@@ -56,13 +56,13 @@ class Inventory:
         self.loans = Loans(self.record)
         self.ended_uploads: dict[bytes, Record] = {}
         self.ended_buckets: dict[BucketId, bytes] = {}  # and the register that says so
-        self._uploads: dict[bytes, int] = {}  # registers of an upload (one), by its id
+        self._uploads: dict[bytes, bool] = {}  # by the id of an upload that has a register: whether it has ended
         self._parts: dict[bytes, int] = {}  # registers of its parts
         self.pending: dict[bytes, tuple[Waiting, ...]] = {}  # registers with events that are to be delivered
         self.tombstones: dict[int, dict[bytes, Tombstone]] = {}  # by metadata partition
         self.flaws: dict[bytes, Flaw] = {}
         self.records: dict[int, dict[bytes, Record]] = {}  # by metadata partition
-        self._of_uploads: dict[int, dict[bytes, Record]] = {}  # those of them that are uploads or parts
+        self._of_parts: dict[int, dict[bytes, Record]] = {}  # those of them that are parts
         self.tally = Tally(code)
         self.usage = UsageTally()
         self.generation = 0  # rises when liveness or layout changes: parked work is worth another look
@@ -123,10 +123,10 @@ class Inventory:
             self._partition_of_key[key] = partition
         elif self._partition_of_key.get(key) == partition:
             del self._partition_of_key[key]
-        if old is not None and old.upload:
-            del self._of_uploads[partition][key]
-        if record is not None and record.upload:
-            self._of_uploads.setdefault(partition, {})[key] = record
+        if old is not None and old.upload and is_part(key):
+            del self._of_parts[partition][key]
+        if record is not None and record.upload and is_part(key):
+            self._of_parts.setdefault(partition, {})[key] = record
         before = blobs_of(old)
         after = blobs_of(record)
         for blob in before:
@@ -159,12 +159,15 @@ class Inventory:
 
     def _note_endings(self, key: bytes, old: Record | None, new: Record | None) -> None:
         """Keep what garbage collection looks at."""
-        counted = self._parts if is_part(key) else self._uploads
         for record, step in ((old, -1), (new, +1)):
-            if record is not None and record.upload:
-                counted[record.upload] = counted.get(record.upload, 0) + step
-                if not counted[record.upload]:
-                    del counted[record.upload]
+            if record is not None and record.upload and is_part(key):
+                self._parts[record.upload] = self._parts.get(record.upload, 0) + step
+                if not self._parts[record.upload]:
+                    del self._parts[record.upload]
+        if old is not None and old.upload and not is_part(key):
+            self._uploads.pop(old.upload, None)
+        if new is not None and new.upload and not is_part(key):
+            self._uploads[new.upload] = new.ended
         for bucket in old.ended_buckets if old is not None else ():
             self.ended_buckets.pop(bucket, None)
         self.garbage.pop(key, None)
@@ -187,9 +190,9 @@ class Inventory:
     def end_parts(self, partition: int) -> None:
         """Parts of uploads that are over refer to nothing; the object that was made of them does. An upload is open
         again when the only node that had accepted its end is no owner any more."""
-        table = self._of_uploads.get(partition, {})
+        table = self._of_parts.get(partition, {})
         is_over = {one.upload: True for one in table.values() if one.ended}
-        is_over |= {one.upload: one.ended for key, one in table.items() if not is_part(key)}
+        is_over |= {one.upload: self._uploads[one.upload] for one in table.values() if one.upload in self._uploads}
         for key, part in [(key, one) for key, one in table.items() if one.ended != is_over.get(one.upload, False)]:
             turned = msgspec.structs.replace(part, blobs=part.aside, aside=part.blobs, ended=not part.ended)
             self.set_record(partition, key, turned)
@@ -417,8 +420,7 @@ class Inventory:
         stray = self._parts.keys() - self._uploads.keys()
         if not stray:
             return {}
-        tables = self._of_uploads.values()
-        return {key: one for table in tables for key, one in table.items() if one.upload in stray and is_part(key)}
+        return {key: one for table in self._of_parts.values() for key, one in table.items() if one.upload in stray}
 
     def listed(self) -> Iterator[bytes]:
         """Every segment that some node holds a fragment of."""

@@ -146,6 +146,7 @@ class Surveyor:
             self.listed = await self._fragments.read(self.stats, topology.map.partitions, needed)
             self._data_rest = counters if self._fragments.rests(self.stats) else None
         self.inventory.end_look()
+        await self._fragments.forget_former(topology, self.inventory.flaws)
         await self._judge()
 
     async def _judge(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from copy import copy
 
 import pytest
 
@@ -491,3 +492,34 @@ def test_a_node_that_has_moved_on_to_a_newer_layout_makes_no_object_vanish() -> 
             assert looker.inventory.tally.histogram == [0, 0, 0, 0, 0, 0, 8]
 
     run(main, 27)
+
+
+def test_what_a_former_member_held_is_forgotten_once_nothing_lacks_it() -> None:
+    async def main() -> None:
+        async with MappedCluster(21, nodes=7) as sim:
+            await sim.engines[0].create_bucket("b")
+            for number in range(20):
+                await put(sim, f"k{number}", 50_000)
+            looker = Looker(sim)
+            await looker.look(2)
+            inventory, machine = looker.inventory, sim.machines[0]
+            assert machine.service is not None
+            former = machine.service.id
+            held = inventory.holdings.count(former)
+            sim.kill(machine)
+            await asyncio.sleep(5)
+            await looker.look(2)
+            without = copy(inventory.topology)
+            without.node_ids = tuple(node for node in without.node_ids if node != former)
+            await looker.surveyor.look(without)
+            assert inventory.holdings.count(former) == held == len(inventory.flaws) > 0
+            inventory.flaws.clear()
+            await looker.surveyor.look(without)
+            assert former not in inventory.holdings.nodes()
+            assert all(node != former for one in inventory.listed() for _, node in inventory.shards_listed(one))
+            await sim.start_node(machine)  # and is a member again
+            await asyncio.sleep(5)
+            await looker.look(2)
+            assert inventory.holdings.count(former) == held
+
+    run(main, 21)
