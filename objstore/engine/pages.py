@@ -32,7 +32,7 @@ from objstore.register.trail import brought_up
 from objstore.wire.messages import Page, PageAsk, RegPaged, RegPages, Reply
 
 HEDGE_S = 0.1  # then other replicas are asked too,
-BUSY_S = 1.0  # ... or up to this where many are late: see `_patience_s`
+BUSY_S = 1.0  # ... or up to this where most are late: see `_seem_busy`
 
 Starts: TypeAlias = Mapping[int, bytes]  # partition -> first name
 
@@ -129,25 +129,30 @@ async def _told(
     answered = Bell()
 
     def hear(node: NodeId, reply: Reply | ObjstoreError, payload: bytes | memoryview) -> None:
-        asked = asks.pop(node)
+        its = asks.pop(node)
         if isinstance(reply, RegPaged):
-            pages.update(zip([ask.partition for ask in asked], reply.pages, strict=True))
+            pages.update(zip([ask.partition for ask in its], reply.pages, strict=True))
         answered.ring()
 
     for node, its in tuple(asks.items()):
         peers.send(node, RegPages(what.bucket, what.space, what.end, what.limit, its, *what.rollup), b"", hear)
-    awaited, now = 0, asyncio.get_running_loop().time
+    awaited, asked, now = 0, len(asks), asyncio.get_running_loop().time
     began = now()
     while asks and len(asks) != awaited:
         awaited = len(asks)
-        await answered.wait(_patience_s(peers, awaited, now() - began))
+        await answered.wait(_patience_s(peers, awaited, asked, now() - began))
     return pages, list(asks)
 
 
-def _patience_s(peers: Peers, owing: int, waited_s: float) -> float:
-    """For the next answer of so many nodes. More than m seldom hang at once: they have much to read, tombstones or a
-    cold index, and to ask others too would double that. The last ones may take as long again as those before."""
-    return max(HEDGE_S, BUSY_S - waited_s if owing > peers.topology.code.m else min(waited_s, BUSY_S - waited_s))
+def _seem_busy(peers: Peers, owing: int, asked: int) -> bool:
+    """Nodes that owe an answer. So many seldom hang at once: they have much to read, tombstones or a cold index, and to
+    ask others too would double that."""
+    return 2 * owing > asked and owing > peers.topology.code.m
+
+
+def _patience_s(peers: Peers, owing: int, asked: int, waited_s: float) -> float:
+    """For the next answer. The last ones may take as long again as those before."""
+    return max(HEDGE_S, min(BUSY_S - waited_s, BUSY_S if _seem_busy(peers, owing, asked) else waited_s))
 
 
 def _short(what: Range, known: Mapping[int, Page]) -> set[int]:
@@ -224,9 +229,9 @@ class _Asking:
                 tasks |= self._ask(asks)
                 done, tasks = await asyncio.wait(tasks, timeout=HEDGE_S)
                 _check(done)
-                is_busy = len(tasks) > self._peers.topology.code.m
+                is_busy = _seem_busy(self._peers, len(tasks), len(asks))
                 while is_busy and tasks and (left_s := min(deadline, began + BUSY_S) - loop.time()) > 0:
-                    left_s = min(left_s, _patience_s(self._peers, len(tasks), loop.time() - began))
+                    left_s = min(left_s, _patience_s(self._peers, len(tasks), len(asks), loop.time() - began))
                     done, tasks = await asyncio.wait(tasks, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
                     _check(done)
                     is_busy = bool(done)

@@ -72,7 +72,7 @@ class Replica:
 
 class Replicas:
     def __init__(self, chance: Random) -> None:
-        self.topology = SimpleNamespace(meta_view=VIEWS.__getitem__)
+        self.topology = SimpleNamespace(code=SimpleNamespace(m=2), meta_view=VIEWS.__getitem__)
         self.probes = Probes(print, tuple, ByWork())
         self.of = {node: Replica() for node in ALL}
         self._chance = chance
