@@ -62,7 +62,7 @@ def state_of(body: bytes) -> KeyState:
 
 
 def seems_collected(value: Value, now_ms: int) -> bool:
-    """It names garbage, and has rested for so long that all of that is due."""
+    """It names garbage, and has rested for so long that all of that is due, unless the delay is set to be longer."""
     register = register_of(value.state)
     written_ms = register.ops[-1].ballot_time >> 16 if register.ops else 0
     return written_ms + 1000 * limits.GARBAGE_DELAY_S < now_ms and bool(state_of(register.body).retired)

@@ -1,14 +1,15 @@
 """Delivers what no gateway has: the pending events of all registers, as the survey has found them.
 
 A look goes through all that is pending, and after a long outage of a target that is millions. So the more there is, the
-more rounds live on one look; else to deliver a backlog would take the square of its length.
+more rounds live on one look; else to deliver a backlog would take the square of its length. Those between take
+the newest besides, so that a target that works need not wait for a look.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import partial
 from heapq import merge
 from itertools import islice
@@ -33,11 +34,12 @@ YIELD_EVERY = 1024
 GRACE_S = 5.0  # from when an event is first seen here: so long it is left to the gateway that wrote it
 
 
-Pending = Mapping[bytes, tuple[Waiting, ...]]
+Pending = dict[bytes, tuple[Waiting, ...]]
+_Place = tuple[float, float, bytes]  # in the line: when a register last failed, since when it waits, its key
 
 
 class Sweeper:
-    """`pending`: packed register keys with what waits there, as last seen."""
+    """`pending`: packed register keys with what waits there, as last seen; the newest last."""
 
     def __init__(self, registers: Changing, sender: Sender, pending: Pending, grace_s: float = GRACE_S) -> None:
         self._registers = registers
@@ -54,7 +56,7 @@ class Sweeper:
     async def sweep(self, may_act: Callable[[], bool]) -> None:
         """One round."""
         await self._look_if_due()
-        due = list(islice(self._due, PER_ROUND))
+        due = list(dict.fromkeys([*islice(self._due, PER_ROUND), *(self._newest() if self._rounds else ())]))
 
         async def one(key: bytes) -> None:
             if not may_act() or not any(self._is_due(key, one) for one in self._pending.get(key, ())):
@@ -90,26 +92,37 @@ class Sweeper:
         goes last: a target that fails is tried with one event, which must not always be the one that it refuses."""
         if self._rounds < len(self._pending) // LOOKED_PER_ROUND:
             return
-        now = self._sender.monotonic()
         counts: dict[str, tuple[int, int]] = dict.fromkeys(self._sender.health, (0, 0))
-        before, self._seen = self._seen, {}
+        before, self._seen, now = self._seen, {}, self._sender.monotonic()
         self._failed_at = {key: at for key, at in self._failed_at.items() if key in self._pending}
-        due: list[list[tuple[float, float, bytes]]] = [[]]  # each sorted by itself
+        due: list[list[_Place]] = [[]]  # each sorted by itself
         for number, (key, waiting) in enumerate(list(self._pending.items()), 1):
             if number % YIELD_EVERY == 0:
                 due[-1].sort()
                 due.append([])
                 await asyncio.sleep(0)
-            oldest_ms = min(one.oldest_ms for one in waiting)
-            known = before.get(key)
-            self._seen[key] = known if known is not None and known[0] == oldest_ms else (oldest_ms, now)
-            if any(self._is_due(key, one) for one in waiting):
-                due[-1].append((self._failed_at.get(key, -inf), self._seen[key][1], key))
+            if place := self._see(key, waiting, before.get(key), now):
+                due[-1].append(place)
             for one in waiting:
                 events, oldest = counts.get(one.target, (0, 0))
                 counts[one.target] = (events + one.events, min(oldest or one.oldest_ms, one.oldest_ms))
         due[-1].sort()
         self._due, self._rounds, self._counts = (key for *_, key in merge(*due)), 0, counts
+
+    def _newest(self) -> list[bytes]:
+        """Those of them that can be delivered now."""
+        keys, now = islice(reversed(self._pending), PER_ROUND), self._sender.monotonic()
+        places = [self._see(key, self._pending[key], self._seen.get(key), now) for key in keys]
+        return [key for *_, key in sorted(filter(None, places))]
+
+    def _see(
+        self, key: bytes, waiting: tuple[Waiting, ...], known: tuple[int, float] | None, now: float
+    ) -> _Place | None:
+        """None: it is not due. `known`: what was seen of it before."""
+        oldest_ms = min(one.oldest_ms for one in waiting)
+        self._seen[key] = known if known is not None and known[0] == oldest_ms else (oldest_ms, now)
+        is_due = any(self._is_due(key, one) for one in waiting)
+        return (self._failed_at.get(key, -inf), self._seen[key][1], key) if is_due else None
 
     def _is_due(self, key: bytes, waiting: Waiting) -> bool:
         """Its target can be tried, or it has been tried for long enough. How long an event is left to its gateway goes

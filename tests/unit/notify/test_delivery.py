@@ -233,16 +233,39 @@ def test_a_long_backlog_is_delivered_in_order_by_few_looks(monkeypatch: pytest.M
         keys = [f"k{number:02}" for number in range(40)]
         for key in keys:
             await store.put(key)
-        pending = Counting(await store.pending(*reversed(keys)))
+        pending = Counting(await store.pending(*keys[1::2], *keys[::2]))
         sweeper = Sweeper(store.engine.registers, store.sender, pending, grace_s=0)
-        for done in range(2, len(keys) + 1, 2):
+        left = keys
+        for rounds in range(20):
             await sweeper.sweep(lambda: True)
-            assert [key for key in keys if not await store.events(key)] == keys[:done]
-            for key in keys[done - 2 : done]:  # as the survey does
-                del pending[store.register(key).pack()]
-        assert 3 < pending.looks < 12
+            left = [key for key in left if await store.events(key)]
+            assert not left or left[0] >= keys[2 * rounds + 2], "the oldest are not passed over"
+            for name in pending.keys() - {store.register(key).pack() for key in left}:  # as the survey does
+                del pending[name]
+            if not left:
+                break
+        assert not left and 1 < pending.looks < 10
         await sweeper.sweep(lambda: True)
         assert [(one.pending, one.delivered) for one in sweeper.report if one.name == "hook"] == [(0, 40)]
+
+    play(script)
+
+
+def test_the_backlog_of_a_dead_target_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("PER_ROUND", "LOOKED_PER_ROUND"):
+        monkeypatch.setattr(f"objstore.notify.sweeper.{name}", 4)
+
+    async def script(store: Store) -> None:
+        await store.begin(courier=False)
+        pending = {store.register(f"k{n}").pack(): (Waiting("dead", 1, store.clock.wall_ms()),) for n in range(99)}
+        sweeper = Sweeper(store.engine.registers, store.sender, pending, grace_s=60)
+        await sweeper.sweep(lambda: True)
+        await store.put("new")
+        pending |= await store.pending("new")
+        for messages in (0, 1):
+            await sweeper.sweep(lambda: True)
+            assert len(store.hook.messages) == messages
+            store.clock.ahead_s += 61
 
     play(script)
 
