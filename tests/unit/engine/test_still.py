@@ -511,6 +511,8 @@ def test_the_parts_of_an_upload_are_looked_for_in_one_partition(play: Callable[[
 def test_where_all_are_slow_to_read_rows_no_page_is_asked_for_twice(
     play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch, polls: bool
 ) -> None:
+    monkeypatch.setattr("objstore.engine.still.TOLD_BY_ONE", 2)  # more than m tell, however few partitions there are
+
     async def script(lister: Lister) -> None:
         if not polls:
             monkeypatch.setattr(lister.engine.registers, "still", None)
