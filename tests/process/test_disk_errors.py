@@ -54,11 +54,13 @@ if "node" in words and "--name" in words:
 
         return wrapped
 
+    from objstore import linux
     from objstore.adapters import kv
 
     os.fdatasync = failing("sync", os.fdatasync)
     os.pread = failing("read", os.pread)
     os.preadv = failing("read", os.preadv)
+    linux.read_cached = failing("read", linux.read_cached)  # some builds of Python make it without `os`
     kv.LmdbKV.commit = failing("commit", kv.LmdbKV.commit)
 """
 SIZES = (100, 20_000, 70_000, 400_000)
