@@ -112,9 +112,10 @@ def losing(stray: StoredCopy, reason: str, now_ms: int) -> list[Write]:
 
 def copies_of(kv: Scans, fragments: Iterable[bytes]) -> Iterator[StoredCopy]:
     """All there are of these. One search for each segment and table: most of what is asked for is on other nodes."""
+    tables = (FRAG, QUARANTINE) if kv.scan(QUARANTINE, b"", limit=1) else (FRAG,)
     for segment, shards in groupby(sorted(fragments), key=itemgetter(slice(20))):
         wanted = frozenset(shards)
-        for table in (FRAG, QUARANTINE):
+        for table in tables:
             for key, row in kv.scan(table, segment, successor(segment)):
                 if key[:FRAGMENT_BYTES] in wanted:
                     yield StoredCopy(table, key, row, unpack(row))

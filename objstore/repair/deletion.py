@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
 
 from objstore.engine.calls import Calls, ask, in_parallel
-from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable
+from objstore.model.errors import InvalidRequest, ObjstoreError
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.ports import Clock
@@ -46,49 +48,58 @@ class Breaker:
         return True
 
 
+@dataclass(slots=True)
+class _Batch:
+    fragments: defaultdict[NodeId, list[bytes]] = field(default_factory=lambda: defaultdict(list))
+    confirmed: set[NodeId] = field(default_factory=set)
+    is_over: asyncio.Event = field(default_factory=asyncio.Event)
+
+
 class Together:
-    """One call to each node at a time. What others want of it meanwhile goes with the next."""
+    """One batch at a time; what is asked for meanwhile goes with the next. All of a batch hear of it in one turn of the
+    loop, so that what they do next shares its messages too (`objstore.engine.batching`)."""
 
     def __init__(self, calls: Calls, partition_of: Callable[[bytes], int]) -> None:
         """partition_of: a fragment."""
         self._calls = calls
         self._partition_of = partition_of
-        self._turns: dict[NodeId, asyncio.Lock] = {}
-        self._waiting: dict[NodeId, dict[asyncio.Future[str], list[bytes]]] = {}
+        self._turn = asyncio.Lock()
+        self._next: _Batch | None = None
 
-    async def erase(self, node: NodeId, fragments: list[bytes]) -> None:
-        """Returns when the node has none of these any more, or raises."""
-        told: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        waiting = self._waiting.setdefault(node, {})
-        waiting[told] = fragments
+    async def erase(self, owed: Mapping[NodeId, Iterable[bytes]]) -> set[NodeId]:
+        """Those of these nodes that have none of their fragments any more. The first of a batch sends it: if he is
+        cancelled, the others hear of what was confirmed until then."""
+        if not owed:
+            return set()
+        is_first = self._next is None
+        batch = self._next = self._next or _Batch()
+        for node, fragments in owed.items():
+            batch.fragments[node] += fragments
+        if is_first:
+            await self._send(batch)
+            await asyncio.sleep(0)  # as the others
+        await batch.is_over.wait()
+        return batch.confirmed.intersection(owed)
+
+    async def _send(self, batch: _Batch) -> None:
         try:
-            async with self._turns.setdefault(node, asyncio.Lock()):
-                while not told.done():
-                    await self._send(node, waiting)
+            async with self._turn:
+                await asyncio.sleep(0)  # for others of this turn
+                self._next = None
+                await in_parallel(len(batch.fragments), batch.fragments, partial(self._send_to, batch))
         finally:
-            waiting.pop(told, None)
-        if problem := told.result():
-            raise Unavailable(problem)
+            self._next = None if self._next is batch else self._next
+            batch.is_over.set()
 
-    async def _send(self, node: NodeId, waiting: dict[asyncio.Future[str], list[bytes]]) -> None:
-        """All that waits, if it is no more than one call takes. Who is cancelled here has told nobody: the next one in
-        turn sends it again."""
-        some: list[bytes] = []
-        heard: list[asyncio.Future[str]] = []
-        for told, fragments in waiting.items():
-            if some and len(some) + len(fragments) > FRAGMENTS_PER_CALL:
-                break
-            some += fragments
-            heard.append(told)
-        problem = ""
+    async def _send_to(self, batch: _Batch, node: NodeId) -> None:
+        fragments = batch.fragments[node]
         try:
-            await self._erase(node, some)
+            for first in range(0, len(fragments), FRAGMENTS_PER_CALL):
+                await self._erase(node, fragments[first : first + FRAGMENTS_PER_CALL])
         except ObjstoreError as error:
-            problem = str(error) or type(error).__name__
-        for told in heard:
-            waiting.pop(told, None)
-            if not told.done():
-                told.set_result(problem)
+            log.info("node %s did not delete blobs, %s among them: %s", node, fragments[0][:16].hex(), error)
+        else:
+            batch.confirmed.add(node)
 
     async def _erase(self, node: NodeId, fragments: list[bytes]) -> None:
         try:
@@ -147,26 +158,22 @@ class Deletion:
         """As `blobs`. `wanted`: the segments of each, and how many shards these have."""
         confirmed = {blob: self._gone_from.setdefault(blob, {}) for blob in wanted}
         topology = self._inventory.topology
-        members = set(topology.node_ids).difference(topology.map.newest.out)
+        known = set(topology.node_ids)
+        members = known.difference(topology.map.newest.out)
         holders = {blob: self._holders(*what, is_first=not confirmed[blob]) for blob, what in wanted.items()}
         owed: dict[NodeId, list[BlobId]] = {}
         for blob, nodes in holders.items():
-            for node in nodes.difference(confirmed[blob]):
+            for node in sorted(nodes.difference(confirmed[blob])):
                 owed.setdefault(node, []).append(blob)
-
-        async def one(node: NodeId) -> None:
-            fragments = [fragment for blob in owed[node] for fragment in _fragments(*wanted[blob])]
-            try:
-                for first in range(0, len(fragments), FRAGMENTS_PER_CALL):
-                    await self._together.erase(node, fragments[first : first + FRAGMENTS_PER_CALL])
-            except ObjstoreError as error:
-                log.info("node %s did not delete blobs, %s among them: %s", node, owed[node][0].hex(), error)
-                return
+        fragments = {blob: _fragments(*what) for blob, what in wanted.items()}
+        asked = {
+            node: [fragment for blob in blobs for fragment in fragments[blob]]
+            for node, blobs in owed.items()
+            if node in known and self._calls.is_up(node)
+        }
+        for node in await self._together.erase(asked):
             for blob in owed[node]:
                 confirmed[blob][node] = None
-
-        if asked := [node for node in topology.node_ids if node in owed and self._calls.is_up(node)]:
-            await in_parallel(len(asked), asked, one)
         return {blob for blob, nodes in confirmed.items() if holders[blob] & members <= nodes.keys()}
 
     def _holders(self, segments: Sequence[bytes], shards: int, *, is_first: bool) -> set[NodeId]:

@@ -50,7 +50,8 @@ log = logging.getLogger(__name__)
 
 Collect: TypeAlias = Callable[[bytes], Awaitable[None]]
 
-WIDTH = 32  # many at a time cost a third less: nodes commit them together
+WIDTH = 32  # many at a time cost less, as nodes commit them together; and hold up clients for longer
+WIDTH_IN_A_HURRY = 128
 PER_ROUND = 512  # registers or orphans in one round
 PER_ROUND_MIN = 32
 ROUNDS = 60  # of a second each, over which what is due at once is spread
@@ -62,7 +63,7 @@ RETIRED_MAX = 256  # a register that names more lets go of what is deleted on so
 
 def round_of(waiting: int, *, hurry: bool) -> int:
     """How many go at once. Clients need the machine too, and each costs it as much as a write. The more wait, the more,
-    so that space comes back as fast as somebody deletes who never stops. `hurry`: clients need that space more."""
+    so that space comes back as fast as somebody deletes who never stops. `hurry`: as of `Garbage.collect`."""
     return PER_ROUND if hurry else min(PER_ROUND, max(PER_ROUND_MIN, waiting // ROUNDS))
 
 
@@ -122,7 +123,9 @@ class Garbage:
         self.returning = Returning(size, until_ms) if last_ms else Returning()
 
     async def collect(self, may_act: Callable[[], bool], *, hurry: bool = False) -> None:
-        """One round; bounded. Call it only when the inventory is complete. hurry: nodes are full."""
+        """One round; bounded. Call it only when the inventory is complete.
+
+        hurry: neither clients nor repair want the machines now, as they may later; or nodes are full."""
         if self._inventory.topology.map.recovering:
             return
         now = self._clock.monotonic()
@@ -135,7 +138,7 @@ class Garbage:
                 await self._collect_object(RegisterKey.unpack(key), horizon)
 
         turn = [key for key in next_round(self._waiting, hurry=hurry) if self._is_due(key, horizon, now)]
-        await self._each(turn, one, may_act)
+        await self._each(turn, one, may_act, hurry=hurry)
         if self._slow_at is None:
             self._slow_at = now  # a new leader has other things to do first
         elif self._late:
@@ -151,7 +154,7 @@ class Garbage:
         turn, keys[first:] = keys[first:], []
         if not keys:
             self._late.pop()
-        await self._each(turn, run, may_act)
+        await self._each(turn, run, may_act, hurry=hurry)
         if self.tripped:
             self._late.clear()
 
@@ -200,7 +203,7 @@ class Garbage:
     def _seems_over(self, home: bytes, lent: Lent, horizon: int) -> bool:
         return uuid7_ms(lent.id) <= horizon and self._inventory.loans.seems_over(home, lent)
 
-    async def _each(self, keys: Collection[bytes], run: Collect, may_act: Callable[[], bool]) -> None:
+    async def _each(self, keys: Collection[bytes], run: Collect, may_act: Callable[[], bool], *, hurry: bool) -> None:
         async def one(key: bytes) -> None:
             if not may_act():
                 return
@@ -210,7 +213,7 @@ class Garbage:
                 log.info("garbage of register %s stays for now: %s", key.hex(), error)
 
         with self._endings.sharing_proofs():
-            await in_parallel(WIDTH, keys, one)
+            await in_parallel(WIDTH_IN_A_HURRY if hurry else WIDTH, keys, one)
 
     # --- registers of objects ---
 

@@ -361,7 +361,8 @@ class Term:
         topology = self._directory.topology
         if topology is not None:
             await self._tombstones.collect(topology, self._may_act)
-        await self._garbage.collect(self._may_act, hurry=bool(self._at_least("full")))
+        is_quiet = not (self._pace.gives_way or self._inventory.flaws or self._map.next)
+        await self._garbage.collect(self._may_act, hurry=is_quiet or bool(self._at_least("full")))
 
     async def expire(self) -> None:
         while True:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from objstore.adapters.clock import SystemClock
-from objstore.model.errors import InvalidRequest, ObjstoreError, Unavailable, Unreachable
+from objstore.model.errors import InvalidRequest, Unreachable
 from objstore.model.ids import BlobId, NodeId
 from objstore.model.manifest import BlobRef, FragmentId
 from objstore.repair.deletion import BLOBS_AT_ONCE, FRAGMENTS_PER_CALL, Deletion, Together
@@ -56,65 +56,75 @@ def fragments(blob: int, count: int = 6) -> list[bytes]:
     return [blob.to_bytes(16, "big") + number.to_bytes(5, "big") for number in range(count)]
 
 
-def test_many_blobs_cost_each_node_few_calls() -> None:
+def of_both(blob: int) -> dict[NodeId, list[bytes]]:
+    return {ONE: fragments(blob), TWO: fragments(blob)}
+
+
+def test_many_blobs_cost_each_node_one_call_and_all_hear_of_it_in_one_turn() -> None:
     async def main() -> None:
-        nodes = Nodes()
+        nodes, loop = Nodes(), asyncio.get_running_loop()
         together = Together(nodes, partition_of)
-        await asyncio.gather(*(together.erase(node, fragments(blob)) for blob in range(30) for node in (ONE, TWO)))
-        assert sorted(nodes.asked) == [(ONE, 6), (ONE, 29 * 6), (TWO, 6), (TWO, 29 * 6)]
+        order: list[str] = []
+
+        async def one(blob: int) -> None:
+            assert await together.erase(of_both(blob)) == {ONE, TWO}
+            order.append("heard")
+            loop.call_soon(order.append, "next turn")
+
+        await asyncio.gather(*map(one, range(30)))
+        assert order == ["heard"] * 30 + ["next turn"] * 30
+        assert sorted(nodes.asked) == [(ONE, 30 * 6), (TWO, 30 * 6)]
         assert nodes.erased[ONE] == nodes.erased[TWO] == {name for blob in range(30) for name in fragments(blob)}
 
     run(main, 1)
 
 
-def test_a_call_has_its_bound() -> None:
+def test_a_call_has_its_bound_and_a_node_confirms_only_with_the_last() -> None:
     async def main() -> None:
         nodes = Nodes()
         half = FRAGMENTS_PER_CALL // 2 + 1
         together = Together(nodes, partition_of)
-        await asyncio.gather(*(together.erase(ONE, fragments(blob, half)) for blob in range(3)))
-        assert nodes.asked == [(ONE, half)] * 3
+        asyncio.get_running_loop().call_later(0.5, nodes.broken.add, ONE)
+        found = await asyncio.gather(*(together.erase({ONE: fragments(blob, half)}) for blob in range(3)))
+        assert nodes.asked == [(ONE, FRAGMENTS_PER_CALL), (ONE, 3 * half - FRAGMENTS_PER_CALL)]
+        assert found == [set()] * 3
 
     run(main, 1)
 
 
-def test_each_hears_of_the_call_that_had_its_own() -> None:
+def test_each_hears_of_the_calls_that_had_its_own() -> None:
     async def main() -> None:
         nodes = Nodes()
         together = Together(nodes, partition_of)
-        outcomes: dict[int, ObjstoreError | None] = {}
 
-        async def one(blob: int, after_s: float) -> None:
-            await asyncio.sleep(after_s)
-            try:
-                await together.erase(ONE, fragments(blob))
-                outcomes[blob] = None
-            except ObjstoreError as error:
-                outcomes[blob] = error
+        async def after(seconds: float, owed: dict[NodeId, list[bytes]]) -> set[NodeId]:
+            await asyncio.sleep(seconds)
+            return await together.erase(owed)
 
         nodes.broken.add(ONE)
         asyncio.get_running_loop().call_later(1.5, nodes.broken.clear)
-        await asyncio.gather(one(1, 0.0), one(2, 0.5), one(3, 0.6), one(4, 1.7))
-        assert [type(outcomes[blob]) for blob in (1, 2, 3, 4)] == [Unavailable] * 3 + [type(None)]
+        late = after(0.5, of_both(2)), after(0.6, {ONE: fragments(3)}), after(1.7, of_both(4))
+        assert await asyncio.gather(after(0.0, of_both(1)), *late) == [{TWO}, {TWO}, set(), {ONE, TWO}]
         assert nodes.erased[ONE] == set(fragments(4))
 
     run(main, 1)
 
 
-@pytest.mark.parametrize("cancelled", [0, 1, 2])
-def test_who_gives_up_takes_nobody_along(cancelled: int) -> None:
+@pytest.mark.parametrize(("cancelled", "after_s"), list(product(range(3), (0.2, 1.2))))
+def test_who_gives_up_leaves_nobody_waiting_or_misled(cancelled: int, after_s: float) -> None:
     async def main() -> None:
         nodes = Nodes()
         together = Together(nodes, partition_of)
         tasks = []
         for blob in range(3):
-            tasks.append(asyncio.create_task(together.erase(ONE, fragments(blob))))
+            tasks.append(asyncio.create_task(together.erase({ONE: fragments(blob)})))
             await asyncio.sleep(0.1)
-        await asyncio.sleep(0.2 if cancelled != 1 else 1.2)  # the first call is under way, or the second
+        await asyncio.sleep(after_s)  # the first call is under way, or the second
         tasks[cancelled].cancel()
-        found = await asyncio.gather(*tasks, return_exceptions=True)
-        assert [isinstance(one, asyncio.CancelledError) for one in found] == [blob == cancelled for blob in range(3)]
-        assert all(nodes.erased[ONE].issuperset(fragments(blob)) for blob in range(3) if blob != cancelled)
+        for blob, found in enumerate(await asyncio.gather(*tasks, return_exceptions=True)):
+            if not isinstance(found, asyncio.CancelledError):
+                assert found == ({ONE} if nodes.erased[ONE].issuperset(fragments(blob)) else set())
+        assert await together.erase({ONE: fragments(3)}) == {ONE}
 
     run(main, 1)
 
@@ -126,7 +136,7 @@ def test_nodes_that_are_not_upgraded_yet_delete_as_well() -> None:
         nodes = Nodes()
         nodes.old.add(ONE)
         together = Together(nodes, partition_of)
-        await asyncio.gather(*(together.erase(node, fragments(blob)) for blob in range(3) for node in (ONE, TWO)))
+        await asyncio.gather(*(together.erase(of_both(blob)) for blob in range(3)))
         assert nodes.erased[ONE] == nodes.erased[TWO] == {name for blob in range(3) for name in fragments(blob)}
 
     run(main, 1)

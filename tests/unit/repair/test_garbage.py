@@ -169,6 +169,26 @@ def test_who_deletes_so_many_in_each_round_does_not_fill_the_disk(deleted: int) 
     assert len(garbage.next_round(waiting(2000, names), hurry=True)) == garbage.PER_ROUND
 
 
+@pytest.mark.parametrize("has_clients", [False, True])
+def test_garbage_goes_in_a_hurry_unless_there_are_clients(has_clients: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    hurried: list[bool] = []
+    round_of = garbage.round_of
+    monkeypatch.setattr(garbage, "round_of", lambda many, hurry: hurried.append(hurry) or round_of(many, hurry=hurry))
+
+    async def main() -> None:
+        async with MappedCluster(93) as sim:
+            engine = sim.engines[0]
+            await engine.create_bucket("b")
+            await Repaired(sim, IMPATIENT).start("r1")
+            for number in range(100):
+                await asyncio.sleep(0.1)
+                if has_clients:
+                    await engine.put_object("b", f"k{number}", body(b"x"), 1, {})
+            assert hurried[-3:] == [not has_clients] * 3
+
+    run(main, 93)
+
+
 def waiting(many: int, names: Iterator[int]) -> OrderedDict[bytes, None]:
     return OrderedDict.fromkeys(b"%08d" % next(names) for _ in range(many))
 
