@@ -112,7 +112,8 @@ class FragmentStore:
         def is_lost(extent: Extent) -> bool:
             return is_beyond(extent, sizes.get(extent.volume))
 
-        if any(is_lost(extent) for extent in index.extents(self._rows.whole())):
+        occupied = index.Occupied(self._rows.whole())
+        if any(map(is_lost, occupied)):
             lost = 0
             strays = index.strays(self._rows.whole(), is_lost)
             while batch := list(islice(strays, LOST_BATCH)):
@@ -122,9 +123,10 @@ class FragmentStore:
                         self.changes.went(stray.held.partition, stray.fragment)
                         lost += 1
             logger.error("%d fragments lay in volumes that are gone or cut short, and are now in quarantine", lost)
-        self.count = sum(1 for _ in index.rows_of(self._rows.whole(), index.FRAG))
+            occupied = index.Occupied(self._rows.whole())
+        self.count = occupied.fragments
         self.toll.recover(self._rows.whole())
-        self._volumes.recover(index.extents(self._rows.whole()))
+        self._volumes.recover(occupied)
 
     # --- adding --------------------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ quarantine row: its place may belong to another by now.
 from __future__ import annotations
 
 import struct
+from array import array
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
@@ -23,7 +24,7 @@ import xxhash
 from objstore.model.errors import Corrupt
 from objstore.node.overlaid import NONE_AHEAD, Ahead, row_of
 from objstore.node.volumes import Extent
-from objstore.ports import KV, Scans, Write
+from objstore.ports import KV, Scans, Write, padded
 
 FRAG = "frag"
 PART = "part"
@@ -159,6 +160,29 @@ def extents(kv: Scans) -> Iterator[Extent]:
     for key, value in rows_of(kv, EXTENT):
         volume, offset = _PLACE.unpack(key)
         yield Extent(volume, offset, _NUMBER.unpack(value)[0])
+
+
+class Occupied:
+    """The `extents`, neighbours as one, and how many `fragments` are held: all that a start has to know, from one
+    reading, as the node is down meanwhile."""
+
+    def __init__(self, kv: Scans) -> None:
+        self._numbers = numbers = array("Q")  # three for each: there may be millions
+        count = 0
+        last, begin, end = -1, 0, 0
+        for volume, offset, length in extents(kv):
+            if offset == end and volume == last:
+                numbers[-1] = offset + length - begin
+            else:
+                numbers.extend((volume, offset, length))
+                last, begin = volume, offset
+            end = offset + padded(length)
+            count += 1
+        self.fragments = count - sum(1 for _, row in rows_of(kv, QUARANTINE) if unpack(row).extent.length)
+
+    def __iter__(self) -> Iterator[Extent]:
+        numbers = iter(self._numbers)
+        return map(Extent, numbers, numbers, numbers)
 
 
 def strays(kv: Scans, is_lost: Callable[[Extent], bool]) -> Iterator[StoredCopy]:

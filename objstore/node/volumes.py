@@ -100,8 +100,8 @@ class Volumes:
         self.reserved_bytes = 0
 
     def recover(self, kept: Iterable[Extent]) -> None:
-        """Blocking, once, at start. `kept`: every extent of the index, ascending by volume and offset. Those that the
-        files lost (`sizes`) should be out of the index by now.
+        """Blocking, once, at start. `kept`: every extent of the index, ascending by volume and offset; neighbours may
+        come as one. Those that the files lost (`sizes`) should be out of the index by now.
 
         Everything else is what a crash left behind: it is punched out, and empty volumes are unlinked.
         """

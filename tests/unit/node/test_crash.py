@@ -122,6 +122,7 @@ class Workload:
         stats = await ask(node, NodeStats())
         assert isinstance(stats, NodeStatsReply)
         assert stats.used_bytes == sum(padded(extent.length) for extent in index.extents(rig.durable_rows))
+        assert stats.fragments == len(rig.durable_rows.scan(index.FRAG, b""))
         names = rig.disk.list_dir("volumes")
         records = sum(padded(len(rig.disk.read_file(f"records/{name}"))) for name in rig.disk.list_dir("records"))
         used = rig.sim_disk.used - records
