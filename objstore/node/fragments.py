@@ -28,7 +28,7 @@ from objstore.node.commit import GroupCommit, shortage
 from objstore.node.fragment_changes import FragmentChanges
 from objstore.node.fragment_rows import FragmentRows
 from objstore.node.index import FRAGMENT_BYTES, Held, StoredCopy
-from objstore.node.quarantine import Bounds, overdue
+from objstore.node.quarantine import Bounds, Overdue
 from objstore.node.shown import Shown
 from objstore.node.space import Space
 from objstore.node.stored import AS_IT_IS, READ_BYTES, Damage, How, find_damage
@@ -93,6 +93,8 @@ class FragmentStore:
         self.space = space
         self._writing = asyncio.Semaphore(WRITES_MAX)
         self.toll = Toll()
+        self._overdue = Overdue()
+        self._replaced = 0  # damaged copies that went to quarantine as a sound one came: the toll knows of all others
         self.budget = PayloadBudget()
         self.partitions = partitions
         self.changes = FragmentChanges(partitions, life)
@@ -185,6 +187,8 @@ class FragmentStore:
                 self.count += 1
             elif before.damage is None:
                 self._give_back([old.extent], kept=True)
+            else:
+                self._replaced += 1
 
         done = self._rows.add(writes, held.extent.volume, settled)
         claim.hand_over()
@@ -409,7 +413,8 @@ class FragmentStore:
     async def purge_quarantine(self, bounds: Bounds) -> None:
         """Periodic: damaged copies that were kept long enough, or are too many, go."""
         now, loop = self._clock.wall_ms(), asyncio.get_running_loop()
-        copies = await loop.run_in_executor(None, overdue, self._rows.whole(), bounds, now)
+        came = self.toll.found.total() + self._replaced
+        copies = await loop.run_in_executor(None, self._overdue.find, self._rows.whole(), came, bounds, now)
         for start in range(0, len(copies), DELETE_BATCH):
             await self._purge(copies[start : start + DELETE_BATCH])
         if copies:

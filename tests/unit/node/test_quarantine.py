@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from objstore.model.errors import Corrupt
 from objstore.model.manifest import FragmentId
-from objstore.node import index
+from objstore.node import index, quarantine
 from objstore.node.index import Held
-from objstore.node.quarantine import DAY_S, Bounds, overdue, since_ms
+from objstore.node.quarantine import DAY_S, Bounds, Overdue, since_ms
 from objstore.node.service import NodeService
 from objstore.node.volumes import Extent, padded
 from objstore.wire.messages import FragVerify
@@ -31,7 +33,7 @@ def quarantined(ages_days: list[int], length: int = 100) -> SimKV:
 
 def gone(kv: SimKV, bounds: Bounds) -> list[int]:
     """Their ages in days."""
-    return [1000 - since_ms(copy) // DAY_MS for copy in overdue(kv, bounds, 1000 * DAY_MS)]
+    return [1000 - since_ms(copy) // DAY_MS for copy in Overdue().find(kv, 0, bounds, 1000 * DAY_MS)]
 
 
 def test_copies_go_by_age_and_by_bytes_the_oldest_first() -> None:
@@ -70,3 +72,30 @@ def test_the_space_of_old_copies_comes_back() -> None:
         assert before - rig.sim_disk.used == sum(sizes)
 
     with_node(check)
+
+
+@pytest.mark.parametrize("found_by", ["a check", "its replacement"])
+def test_copies_are_looked_through_again_only_when_one_has_come(found_by: str) -> None:
+    first, second = (FragmentId(BLOB, 0, shard) for shard in range(2))
+
+    async def spoil(rig: Rig, node: NodeService, fragment: FragmentId) -> None:
+        await put(node, fragment, whole(fragment))
+        rig.sim_disk.flip(VOLUME, offset_of(rig, fragment) + len(whole(fragment)) - 30)
+        if found_by == "a check":
+            with pytest.raises(Corrupt, match="quarantine"):
+                await ask(node, FragVerify(fragment.pack()))
+        else:
+            await put(node, fragment, whole(fragment))
+
+    async def check(rig: Rig, node: NodeService) -> None:
+        await spoil(rig, node, first)
+        with patch.object(quarantine, "rows_of", wraps=index.rows_of) as looks:
+            for _ in range(5):
+                await node.check_volumes()
+                rig.clock.now += DAY_S
+        assert looks.call_count == 1 and in_quarantine(rig.durable_rows, first.pack())
+        await spoil(rig, node, second)
+        await node.check_volumes()
+        assert not in_quarantine(rig.durable_rows, first.pack()) and in_quarantine(rig.durable_rows, second.pack())
+
+    with_node(check, quarantine=Bounds(bytes_max=len(whole(first)) + 100))
