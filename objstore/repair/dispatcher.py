@@ -45,6 +45,7 @@ FAILED_AFTER = 8  # attempts, after which an item counts as failed (and is still
 REFILL_AT = 0.25  # of the small jobs are left when more begin: together, so that nodes wake and sync once for many
 SET_ASIDE_MAX = 32  # segments passed over because their node has enough to do
 PLANNED_AT_ONCE = 50  # in a slice
+FAILURES_AT_ONCE = 1000  # looked at in a turn, which follows each job: a node that fails writes makes tens of thousands
 TRIMS_PER_ROUND = 1024
 TRIMS_PER_STEP = 32  # beside clients
 TRIM_ALONE_S = 0.25  # then the next step begins beside it: a node that hangs holds up no others
@@ -127,6 +128,8 @@ class Dispatcher:
         self._parking = inventory.parking
         self._first: dict[bytes, None] = {}  # segments that an operator asked for
         self._rescuers: dict[bytes, frozenset[NodeId]] = {}  # by hopeless segment
+        self._unseen: list[bytes] = []  # failures whose turn to be looked at is still to come
+        self._holding_up: set[bytes] = set()  # failures that keep a rebalance waiting
         self._running: dict[bytes, _Running] = {}
         self._trims: dict[bytes, NodeId] = {}  # by segment: one who has a surplus copy
         self._load = 0.0  # the weight of all jobs,
@@ -197,7 +200,7 @@ class Dispatcher:
                 self._pace.step(self._margin())
                 if not self.paused:
                     await self._fill(group)
-                rests = not (self._running or self._inventory.flaws)
+                rests = not (self._running or self._inventory.flaws or self._unseen)
                 await pause_until(self._wake, RESTING_TICK_S if rests else TICK_S)
 
     async def _look_again(self) -> None:
@@ -212,11 +215,24 @@ class Dispatcher:
                 if done % 1000 == 999:
                     await give_way()
         now = self._clock.monotonic()
-        for segment, failure in list(self.failures.items()):
-            if segment not in self._inventory.flaws:
-                del self.failures[segment]
-            elif failure.again_at <= now and segment not in self._running:
+        self._unseen = self._unseen or list(self.failures)
+        for segment in self._unseen[-FAILURES_AT_ONCE:]:
+            failure = self.failures.get(segment) if segment in self._inventory.flaws else None
+            self._note(segment, failure)
+            if failure is not None and failure.again_at <= now and segment not in self._running:
                 self._push(segment)
+        del self._unseen[-FAILURES_AT_ONCE:]
+
+    def _note(self, segment: bytes, failure: Failure | None) -> None:
+        """None: it is no failure any more."""
+        if failure is None:
+            self.failures.pop(segment, None)
+        else:
+            self.failures[segment] = failure
+        if failure is not None and failure.attempts < HOLDS_UP_MOVES and self._harm(segment) is Harm.DAMAGED:
+            self._holding_up.add(segment)
+        else:
+            self._holding_up.discard(segment)
 
     def _push(self, segment: bytes) -> None:
         flaw = self._inventory.flaws.get(segment)
@@ -229,14 +245,9 @@ class Dispatcher:
 
     def _may_move(self) -> bool:
         """Whether a rebalance may go on: nothing on the agenda comes before it, this is asked when it is next."""
-        if self.rebalance_paused or self._parking.counts[Parked.WAITING]:
+        if self.rebalance_paused or self._parking.counts[Parked.WAITING] or self._holding_up:
             return False
-        if (self._running and not self.only_moves) or self._load >= max(1, self._settings.jobs // 2):
-            return False
-        return not any(
-            failure.attempts < HOLDS_UP_MOVES and self._harm(segment) is Harm.DAMAGED
-            for segment, failure in self.failures.items()
-        )
+        return (not self._running or self.only_moves) and self._load < max(1, self._settings.jobs // 2)
 
     def _harm(self, segment: bytes) -> Harm:
         flaw = self._inventory.flaws.get(segment)
@@ -309,7 +320,7 @@ class Dispatcher:
             if self._seen != (self._inventory.generation, self._silence):
                 self._seen = None  # it may be as before again by the next look, and nothing would bring this back
             if not plan.trim:
-                self.failures.pop(segment, None)
+                self._note(segment, None)
         return None
 
     def _unpark(self, segment: bytes) -> None:
@@ -341,7 +352,7 @@ class Dispatcher:
         except ObjstoreError as error:
             self._fail(segment, str(error), running.kind)
         else:
-            self.failures.pop(segment, None)
+            self._note(segment, None)
         finally:
             self._running.pop(segment, None)
             self._weigh(job, -running.weight)
@@ -355,7 +366,7 @@ class Dispatcher:
         known = self.failures.get(segment)
         attempts = known.attempts + 1 if known else 1
         pause = min(RETRY_MAX_S, RETRY_S * 2 ** min(attempts - 1, 16)) * self._random.uniform(0.5, 1.0)
-        self.failures[segment] = Failure(attempts, self._clock.monotonic() + pause, error)
+        self._note(segment, Failure(attempts, self._clock.monotonic() + pause, error))
         self._books.failed(kind)
         log.warning("repair of segment %s failed %d times, again in %.0f s: %s", segment.hex(), attempts, pause, error)
 

@@ -17,7 +17,7 @@ from objstore.model.limits import KIB, MIB, PARTITION_BITS
 from objstore.model.survey import RepairControl
 from objstore.placement.topology import MetaView
 from objstore.register.forgetting import Tombstone
-from objstore.repair import garbage, term
+from objstore.repair import dispatcher, garbage, term
 from objstore.repair.dispatcher import Failure
 from objstore.repair.inventory import Inventory
 from objstore.repair.record import Record
@@ -181,6 +181,38 @@ def test_a_segment_may_fail_for_days() -> None:
         bench.dispatcher.failures[segment] = Failure(5000, 0.0, "no room")
         await bench.work(5)
         assert bench.dispatcher.failures[segment].attempts == 5001
+
+    run(main, 6)
+
+
+def test_many_failures_are_looked_at_in_turn_and_none_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dispatcher, "FAILURES_AT_ONCE", 4, raising=False)
+
+    async def main() -> None:
+        bench = Bench(30)
+        failures = bench.dispatcher.failures
+        bench.executor.broken = {blob.id for blob in bench.blobs}
+        await bench.work(30)
+        assert len(failures) == 30
+        failures.update({bytes([number]) * 20: Failure(1, 0.0, "of what is whole by now") for number in range(1, 41)})
+        await bench.work(dispatcher.TICK_S / 2)
+        assert len(failures) >= 70 - 4
+        bench.executor.broken = set()
+        await bench.work(70)
+        assert bench.debt == 0 and not failures and bench.dispatcher._may_move()
+
+    run(main, 6)
+
+
+def test_a_move_is_let_go_on_without_a_look_at_each_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        bench = Bench(3)
+        bench.executor.broken = {blob.id for blob in bench.blobs}
+        await bench.work(30)
+        assert len(bench.dispatcher.failures) == 3
+        monkeypatch.setattr(bench.dispatcher, "failures", None)
+        monkeypatch.setattr(bench.dispatcher, "_running", {})
+        assert bench.dispatcher._may_move()
 
     run(main, 6)
 
