@@ -25,7 +25,7 @@ CANARIES = (
         "changes nobody told",
         "objstore.repair.fragment_survey",
         (Edit("= _Heard(reply.mark), set()", "= _Heard(reply.mark, True), set()"),),
-        "pytest tests/unit/repair/test_survey.py",
+        "pytest tests/unit/repair/test_survey_reads.py",
         "a node that does not know all its changes any more is taken for one that has told them",
     ),
     Canary(

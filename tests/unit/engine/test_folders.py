@@ -1,4 +1,4 @@
-"""What is read ahead of who walks a tree, in stretches that begin and end anywhere. With nodes: test_still.py."""
+"""What is read ahead of who walks a tree, in stretches that begin and end anywhere. With nodes: test_trees.py."""
 
 from __future__ import annotations
 

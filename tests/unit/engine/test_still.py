@@ -4,10 +4,8 @@ shows all the same."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
-from itertools import product
-from random import Random
 from typing import Any
 
 import pytest
@@ -15,8 +13,6 @@ from msgspec.structs import replace
 
 from objstore.engine import pages
 from objstore.engine.batching import ReadBatches
-from objstore.engine.buckets import ENABLED
-from objstore.engine.folders import PATIENCE_MIN, Folders
 from objstore.engine.known import Known
 from objstore.engine.listed import Listed
 from objstore.engine.moving import object_key
@@ -28,89 +24,11 @@ from objstore.engine.vouching import TRUSTED_S
 from objstore.model.clock import Ballot
 from objstore.model.errors import NoSuchKey
 from objstore.model.records import ListEntry, Space, encode
-from objstore.wire.messages import RegAccept, RegPaged, RegPages, RegPrepare, RegReads, Request
+from objstore.wire.messages import RegAccept, RegPaged, RegPages, RegReads
 from tests.sim.boards import SimBoards
-from tests.sim.cluster import SimCluster
-from tests.sim.loop import run
 from tests.sim.network import SimTransport
+from tests.unit.engine.lister import KEYS, Lister, Script
 from tests.unit.repair.rig import body
-
-KEYS = [f"k{number:02d}" for number in range(20)]
-
-
-class Lister:
-    """The first gateway; the second one writes."""
-
-    def __init__(self, sim: SimCluster, asked: list[Request]) -> None:
-        self.sim = sim
-        self.engine = sim.engines[0]
-        self.asked = asked
-
-    async def put(self, key: str, bucket: str = "b", data: bytes = b"x") -> None:
-        await self.sim.engines[1].put_object(bucket, key, body(data), len(data), {})
-
-    async def look(self, prefix: str = "") -> tuple[list[str], bool]:
-        """The keys, and whether a node was asked for them."""
-        self.asked.clear()
-        return (await self.sim.engines[0].list_objects("b", prefix=prefix)).keys, bool(self.asked)
-
-    async def settle(self, look: Callable[[], Awaitable[tuple[list[str], bool]]] | None = None) -> None:
-        """Pages are read and kept, and the next poll is not due for a while."""
-        look = look or self.look
-        for _ in range(2):
-            await asyncio.sleep(TRUSTED_S)
-            for _ in range(4):
-                await look()
-                await asyncio.sleep(0.02)
-        assert not (await look())[1]
-
-    async def read(self, key: str) -> tuple[bytes | None, int]:
-        """Its bytes, and how many nodes were asked."""
-        self.asked.clear()
-        try:
-            return (await self.engine.head_object("b", key)).data, len(self.asked)
-        except NoSuchKey:
-            return None, len(self.asked)
-
-    async def listed(
-        self, meanwhile: Callable[[], Awaitable[None]] | None = None, prefix: str = ""
-    ) -> tuple[list[str], bool]:
-        """The keys, and whether they were kept."""
-        made = []
-
-        async def make() -> bytes:
-            if meanwhile is not None:
-                await meanwhile()
-            made.append(await self.engine.list_objects("b", prefix=prefix))
-            return " ".join(made[0].keys).encode()
-
-        return (await self.engine.listed("b", prefix, prefix, make)).decode().split(), not made
-
-
-Script = Callable[[Lister], Awaitable[None]]
-
-
-@pytest.fixture
-def play(monkeypatch: pytest.MonkeyPatch) -> Callable[[Script], None]:
-    asked: list[Request] = []
-    named = Peers._named
-
-    def counted(self: Peers, node: Any, request: Request) -> Any:
-        if isinstance(request, RegPages | RegReads | RegPrepare):
-            asked.append(request)
-        return named(self, node, request)
-
-    async def main(script: Script) -> None:
-        async with SimCluster(1, nodes=6, boards=SimBoards()) as sim:
-            lister = Lister(sim, asked)
-            await sim.engines[1].create_bucket("b")
-            for key in KEYS:
-                await lister.put(key)
-            await lister.settle()
-            await script(lister)
-
-    monkeypatch.setattr(Peers, "_named", counted)
-    return lambda script: run(lambda: main(script), 1)
 
 
 def test_each_write_of_another_gateway_is_in_the_next_list(play: Callable[[Script], None]) -> None:
@@ -342,115 +260,6 @@ def test_no_list_is_kept_that_met_a_change_nor_more_than_there_is_room_for(
         assert 0 < len(listed._kept) < 10
 
     monkeypatch.setattr("objstore.engine.listed.BYTES_MAX", 100_000)
-    play(script)
-
-
-async def _tree(lister: Lister) -> list[str]:
-    """Its folders, once it holds still. Some keys are deleted, others have two versions or are under a marker."""
-    writer, folders = lister.sim.engines[1], [f"t/{one}/{two}/" for one in "abcd" for two in ("a", "a.b", "b", "ü")]
-    for folder in folders:
-        for name in ("", "gone", "x", "y"):
-            await lister.put(folder + name)
-        await writer.delete_object("b", folder + "gone")
-    await writer.configure_bucket("b", lambda state: replace(state, versioning=ENABLED))
-    await lister.put("t/b/b/x")
-    for name in ("", "x", "y"):
-        await writer.delete_object("b", "t/c/a/" + name)
-    await lister.settle()
-    return ["t/", *[f"t/{one}/" for one in "abcd"], *folders]
-
-
-async def _walk(lister: Lister, folders: list[str]) -> int:
-    """How many of these lists ask nodes."""
-    count = 0
-    for folder in folders:
-        await lister.look()  # polls go on
-        await asyncio.sleep(0.02)
-        lister.asked.clear()
-        await lister.engine.list_objects("b", prefix=folder, delimiter="/")
-        count += any(isinstance(one, RegPages) and one.delimiter for one in lister.asked)
-    return count
-
-
-@pytest.mark.parametrize("rows", [3, 1000])
-def test_a_tree_is_read_ahead_of_who_walks_it_and_is_listed_as_by_nodes(
-    rows: int, play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def script(lister: Lister) -> None:
-        folders, engine = await _tree(lister), lister.engine
-        assert await _walk(lister, sorted(folders)) == PATIENCE_MIN
-        plain = engine.lists_over(engine.registers)
-        prefixes = [*folders, "t", "t/a/a", "t/a/a/x", "t/a/a/gone", "t/e/", "k0", "u"]
-        for prefix, delimiter, limit in product(Random(1).sample(prefixes, len(prefixes)), ("", "/", "a"), (1, 1000)):
-            how = {"prefix": prefix, "delimiter": delimiter, "limit": limit}
-            assert await engine.list_objects("b", **how) == await plain.objects("b", **how)
-            assert await engine.list_versions("b", **how) == await plain.versions("b", **how)
-
-    monkeypatch.setattr("objstore.engine.folders.LIST_PAGE_MAX", rows)
-    monkeypatch.setattr("objstore.engine.listing.PAGE_MIN", 1)
-    play(script)
-
-
-def test_a_folder_that_was_read_ahead_shows_each_write_now_and_when_the_bucket_holds_still_again(
-    play: Callable[[Script], None],
-) -> None:
-    async def script(lister: Lister) -> None:
-        folders = await _tree(lister)
-        await _walk(lister, folders)
-        await lister.put(new := folders[-1] + "new")
-        for _ in range(2):
-            assert new in (await lister.engine.list_objects("b", prefix=folders[-1])).keys
-            await lister.settle()
-
-    play(script)
-
-
-def test_a_tree_is_read_ahead_beside_writes_to_another(
-    play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("objstore.engine.still.CREDIT_MAX", 0)
-
-    async def script(lister: Lister) -> None:
-        folders = await _tree(lister)
-        await lister.put("u/new")
-        assert await _walk(lister, sorted(folders)[:10]) == PATIENCE_MIN
-        (known,) = lister.engine._folders._buckets.values()
-        assert known.rows.range_of(b"t/d/")[1] == b"t0", "no further than what holds still"
-        await lister.put(new := "t/d/a/new")
-        assert new in (await lister.engine.list_objects("b", prefix="t/d/a/")).keys
-
-    play(script)
-
-
-def test_rows_that_met_a_change_are_not_kept(play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch) -> None:
-    async def script(lister: Lister) -> None:
-        folders, read = await _tree(lister), Folders._read
-
-        async def late(*what: Any) -> None:
-            await lister.put("t/z")
-            await read(*what)
-
-        monkeypatch.setattr(Folders, "_read", late)
-        await _walk(lister, folders[: PATIENCE_MIN + 1])
-        await (ahead := lister.engine._folders)._reading
-        assert not any(one.rows.count_below(b"z") for one in ahead._buckets.values()), "those digests may come back"
-
-    play(script)
-
-
-def test_reads_ahead_that_serve_nobody_become_rare_and_take_bounded_room(
-    play: Callable[[Script], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def script(lister: Lister) -> None:
-        folders, read, reads = await _tree(lister), Folders._read, []
-        monkeypatch.setattr(Folders, "_read", lambda *what: reads.append(None) or read(*what))
-        monkeypatch.setattr("objstore.engine.folders.ROWS_MAX", 1)  # each folder is too large
-        await _walk(lister, sorted(folders, reverse=True))
-        assert len(reads) == 2  # after 4 lists, and 8 more
-        monkeypatch.setattr("objstore.engine.folders.BYTES_MAX", 1000)
-        await _walk(lister, folders[:1])
-        assert lister.engine._folders._bytes <= 1000
-
     play(script)
 
 
