@@ -389,7 +389,7 @@ class Registers:
         if found == ZERO or (reserved is not None and found == reserved.ballot):
             self._reservations.created(machine.target, reserved, machine.floor)
         if not machine.full and (found == ZERO or found.is_of(machine.ballot.proposer)):
-            self._written.keep(machine.target, machine.ballot, done.value)
+            self._written.keep(machine.target, machine.ballot, done.value, is_stranger=True)
 
     async def _told_by_a_read(
         self, key: RegisterKey, decide: Callable[[Value], Decision], deadline: float

@@ -45,11 +45,14 @@ class Written:
         self._data: OrderedDict[bytes, bytes] = OrderedDict()  # of some of these, in the same order
         self._floors: dict[int, bytes] = {}  # by partition
 
-    def keep(self, target: Target, ballot: Ballot, value: Value) -> None:
-        """A majority has accepted `value` under `ballot`, which is ours."""
+    def keep(self, target: Target, ballot: Ballot, value: Value, *, is_stranger: bool = False) -> None:
+        """A majority has accepted `value` under `ballot`, which is ours. `is_stranger`: it took two rounds. Such a
+        tombstone takes nobody's room, or who deletes more keys than fit would push out each before its turn."""
         if target.key in self._last:
             self.take(target)
         weight = len(target.key) + len(value.listing) + len(value.state) + _OBJECTS_BYTES
+        if is_stranger and not value.listing and self._bytes + weight > self._bytes_max:
+            return
         self._last[target.key] = _Last(target.tag, bytes(ballot), value.listing, value.state, not value.data, weight)
         self._bytes += weight
         if value.data:

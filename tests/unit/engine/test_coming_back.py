@@ -13,6 +13,7 @@ from objstore.engine.registers import Registers
 from objstore.model.limits import GARBAGE_DELAY_S, INLINE_SIZE_MAX
 from objstore.placement import topology
 from objstore.register.proposer import Done, ShortWrite, WriteRound
+from objstore.register.written import Written
 from tests.sim.cluster import SimCluster
 from tests.sim.loop import run
 from tests.unit.repair.rig import body
@@ -90,6 +91,17 @@ def test_a_tombstone_above_the_floor_is_still_built_on(play: Callable[[Script], 
         assert (await client.put(KEYS[:1]))["in vain"] == 1
         await client.delete(KEYS[-10:])
         assert await client.put(KEYS[-10:]) == {"one": 10}
+
+    play(script)
+
+
+def test_of_more_keys_than_are_recalled_those_that_are_take_one_round_to_delete(play: Callable[[Script], None]) -> None:
+    async def script(client: Client) -> None:
+        client.engine.registers._written = Written(55_000)  # for three quarters
+        await client.put(KEYS)
+        client.rounds.clear()
+        await client.delete(KEYS)
+        assert client.rounds["one"] > 2 * client.rounds["two"] > 0
 
     play(script)
 
