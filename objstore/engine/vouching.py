@@ -77,7 +77,7 @@ class Vouching:
         is_ahead: bool = False,
     ) -> None:
         """See `Copies.keep`."""
-        self._copies.keep(key, tag, value, marks, best, is_written, is_ahead)
+        self._copies.keep(key, tag, value, marks, best, is_written, is_ahead, asyncio.get_running_loop().time())
         self._listen(marks)
 
     def add(self, key: bytes, marks: dict[NodeId, int], node: NodeId, mark: int, best: tuple[NodeId, ...]) -> None:
@@ -142,7 +142,8 @@ class Vouching:
 
     def keep_unchanged(self, key: bytes, tag: int, value: Value, marks: Mapping[NodeId, int], is_ahead: bool) -> None:
         """As `keep`, where boards have just shown that it was not changed since these marks, however old they are."""
-        self._copies.keep(key, tag, value, self._copies.caught_up(marks), is_ahead=is_ahead)
+        now = asyncio.get_running_loop().time()
+        self._copies.keep(key, tag, value, self._copies.caught_up(marks), is_ahead=is_ahead, now=now)
 
     def close(self) -> None:
         if self._asking is not None:

@@ -32,6 +32,7 @@ LIFE_BITS: Final = 38  # random ones, above
 COUNT_BITS: Final = 24  # of changes; what is carried into the life makes copies useless, not wrong
 BYTES_MAX: Final = 64 * MIB
 GUEST_SHARE: Final = 4  # beyond one part in so many, guests take the place of each other
+OLD_S: Final = 60.0  # then a copy makes room for the next of its kind, as clients go on to other keys
 SWEPT: Final = 16  # copies that may be void are looked at for each one that is kept
 _OBJECTS_BYTES: Final = 700  # what Python needs for a copy besides the bytes in it
 
@@ -48,6 +49,7 @@ class Copy(msgspec.Struct, frozen=True, gc=False):
     weight: int
     is_written: bool  # by this process; else it was read
     losses: int  # `Copies._losses` when it was kept
+    kept_at: float
 
     @property
     def value(self) -> Value:
@@ -105,10 +107,12 @@ class Copies:
         best: tuple[NodeId, ...] = (),
         is_written: bool = False,
         is_ahead: bool = False,
+        now: float = 0.0,
     ) -> None:
         """`value` was reported, or accepted, by all in `marks`, who are a majority; 0: by one who did not say when.
         `best`: a majority that would rather be asked for changes, as soon as all of them have the value.
-        `is_ahead`: it is about to be wanted, so it gets in where others would not: as a *guest*."""
+        `is_ahead`: it is about to be wanted, so it gets in where others would not: as a *guest*.
+        `now`: seconds of any clock that only goes on."""
         if self._unswept or self._swept != self._losses:
             self._sweep()
         if key in self._copies and (old := self._unless_void(key)) is not None:
@@ -122,12 +126,12 @@ class Copies:
             if not self._follows(node, mark):
                 return
         weight = len(key) + len(value.listing) + len(value.state) + len(value.data) + _OBJECTS_BYTES
-        if self._bytes + weight > self._bytes_max and not self._admits(is_written):
+        if self._bytes + weight > self._bytes_max and not self._admits(is_written, now):
             if not is_ahead:
                 return
             self._guests[key] = weight
             self._guest_bytes += weight
-        self._copies[key] = Copy(tag, *value, tuple(marks), marks, weight, is_written, self._losses)
+        self._copies[key] = Copy(tag, *value, tuple(marks), marks, weight, is_written, self._losses, now)
         self._bytes += weight
         while self._bytes > self._bytes_max:
             self.drop(next(iter(self._guests if self._guest_bytes * GUEST_SHARE > self._bytes_max else self._copies)))
@@ -139,11 +143,12 @@ class Copies:
             self._unless_void(key)
         del self._unswept[-SWEPT:]
 
-    def _admits(self, is_written: bool) -> bool:
+    def _admits(self, is_written: bool, now: float) -> bool:
         """In place of the oldest. What was written is only a guess at what will be read, and gives way to that."""
-        if not is_written and self._copies and next(iter(self._copies.values())).is_written:
-            return True
-        return self._turnover.admits()
+        oldest = next(iter(self._copies.values()), None)
+        if oldest is not None and oldest.is_written == is_written:
+            return now - oldest.kept_at >= OLD_S or self._turnover.admits()
+        return not is_written or self._turnover.admits()
 
     def add(self, key: bytes, marks: dict[NodeId, int], node: NodeId, mark: int, best: tuple[NodeId, ...]) -> None:
         """One more has accepted what `keep` got with these very `marks`, or is about to get."""

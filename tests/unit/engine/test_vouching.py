@@ -19,6 +19,7 @@ from objstore.model.records import Value
 from objstore.node.changed import Changed
 from objstore.placement.topology import MetaView
 from objstore.register.board import post_fence, post_name, slot_of
+from objstore.register.copies import BYTES_MAX, OLD_S
 from objstore.wire.messages import RegChanged, RegChanges
 from tests.sim.boards import SimBoards
 from tests.sim.loop import run
@@ -66,6 +67,27 @@ def test_a_writer_listens_now_and_then_and_to_no_others() -> None:
         assert D not in acceptors.asked and 2 <= len(acceptors.asked) <= 12
         for number in range(writes - BEHIND_MAX // 2, writes):
             assert await vouching.read(b"%d" % number, 4) == VALUE
+
+    run(main, 1)
+
+
+@pytest.mark.parametrize("by_boards", [False, True])
+def test_copies_of_earlier_work_give_way_after_a_pause(by_boards: bool) -> None:
+    async def main() -> None:
+        acceptors = Acceptors()
+        vouching = Vouching(cast(Peers, acceptors), lambda: 1.0)
+        keep = partial(vouching.keep_unchanged, is_ahead=False) if by_boards else vouching.keep
+        value = VALUE._replace(data=bytes(BYTES_MAX // 101))
+
+        def kept_of(name: bytes) -> int:
+            keys = [name + bytes([number]) for number in range(100)]
+            for key in keys:
+                keep(key, 4, value, {A: acceptors.changed[A].mark})
+            return sum(vouching.recall(key, 4) is not None for key in keys)
+
+        assert kept_of(b"a") == 100 and kept_of(b"b") < 25
+        await asyncio.sleep(OLD_S + 1)
+        assert kept_of(b"c") == 100
 
     run(main, 1)
 

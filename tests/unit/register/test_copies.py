@@ -10,7 +10,7 @@ import pytest
 from objstore.model.ids import NodeId
 from objstore.model.records import Value
 from objstore.node.changed import KEPT, Changed
-from objstore.register.copies import COUNT_BITS, SWEPT, Copies
+from objstore.register.copies import COUNT_BITS, OLD_S, SWEPT, Copies
 from objstore.wire.messages import RegChanged
 
 A, B, C = map(NodeId, "ABC")
@@ -186,6 +186,26 @@ def test_what_is_read_gets_in_at_once_in_place_of_what_was_written() -> None:
     for key in read:
         copies.keep(key, TAG, value, {A: a.mark})
     assert all(copies.find(key, TAG) for key in read)
+
+
+@pytest.mark.parametrize(
+    ("was_written", "is_written", "now", "all_get_in"),
+    [
+        (False, False, OLD_S, True),
+        (True, True, OLD_S, True),
+        (False, True, OLD_S, False),
+        (False, False, OLD_S - 1, False),
+        (True, True, OLD_S - 1, False),
+    ],
+)
+def test_old_copies_make_room_for_their_like(was_written: bool, is_written: bool, now: float, all_get_in: bool) -> None:
+    copies, a, value = Copies(bytes_max=200_000), Changed(1), VALUE._replace(data=bytes(1000))
+    for number in range(200):
+        copies.keep(b"a%03d" % number, TAG, value, {A: a.mark}, is_written=was_written)
+    later = [b"b%03d" % number for number in range(100)]
+    for key in later:
+        copies.keep(key, TAG, value, {A: a.mark}, is_written=is_written, now=now)
+    assert all(copies.find(key, TAG) for key in later) == all_get_in
 
 
 def test_what_is_read_ahead_always_gets_in_and_leaves_room_for_others() -> None:
