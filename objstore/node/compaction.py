@@ -8,6 +8,7 @@ lies before it, and nothing older than the oldest file is left.
 
 Writers of the node wait for each step, and replicas are due at much the same time. So beside clients it rests between
 its steps, and a majority is mostly free; but only while it is well ahead of what they write, and there is room.
+Clients that have just come may soon pause: it waits for that a while, and begins no file.
 
 A journal that has lost records (`Journal.incomplete`) is written again from the rows instead, whole. The tags under
 which values were accepted are not in the rows; there the fence stands for them. Data that rows point to come from the
@@ -51,6 +52,8 @@ REST_S_MAX = 2.0  # ... unless that met a machine which stood still
 NAP_S = 0.05  # of a rest, between two looks at the journal
 LEAST_S = 0.001  # is no rest: a timer need not move the clock by so little
 CALLED_S = 2.0  # for so long a call means clients
+WAIT_S = 120.0  # for a pause of clients, from their last one on;
+WAIT_FILES = 4  # ... with so much more garbage at most
 AHEAD_TIMES = 4  # bytes are passed for each that others write: so rests let the journal grow by a quarter at most
 
 _Moved = list[tuple[Value, bytes]]
@@ -123,6 +126,7 @@ class Compactor:
         self._is_full = is_full
         self._calls = calls
         self._calls_seen, self._called_at = 0, float("-inf")
+        self._alone_at = float("-inf")  # when there were no clients last
         self._move: _Move | None = None
         self._lap = _Lap(0, 0)
         self._rewrite: _Rewrite | None = None
@@ -133,8 +137,12 @@ class Compactor:
     @property
     def is_due(self) -> bool:
         """The more garbage there may be, the less is written again: half of the journal, or a fifth on a full node."""
+        return self._is_due(files=1)
+
+    def _is_due(self, files: int) -> bool:
+        """If so many do not count."""
         journal, live = self._journal, self._live_bytes()
-        garbage = journal.size_bytes - journal.file_bytes - live
+        garbage = journal.size_bytes - files * journal.file_bytes - live
         is_bloated = garbage > live or (garbage > live // 4 and self._is_full())
         return journal.incomplete or self._rewrite is not None or not self._is_tidy or is_bloated
 
@@ -156,12 +164,16 @@ class Compactor:
     async def _run(self) -> None:
         while self._commits.fatal is None and not self._stopping.is_set():
             try:
-                while self.is_due and not self._stopping.is_set():
+                while self.is_due and not self._may_wait() and not self._stopping.is_set():
                     await self._compact()
             except (OSError, ObjstoreError) as error:
                 logger.warning("The record journal cannot be compacted now: %s", error)
             self._has_clients()  # so that calls of long ago do not pass for new ones
             await pause_until(self._stopping, PAUSE_S)
+
+    def _may_wait(self) -> bool:
+        is_early = self._has_clients() and asyncio.get_running_loop().time() < self._alone_at + WAIT_S
+        return is_early and not self._is_full() and not self._is_due(files=1 + WAIT_FILES)
 
     async def _compact(self) -> None:
         """Get rid of the oldest file, or of all that there are. After a failure, again: it goes on."""
@@ -232,7 +244,10 @@ class Compactor:
         now = asyncio.get_running_loop().time()
         if (calls := self._calls()) != self._calls_seen:
             self._calls_seen, self._called_at = calls, now
-        return now - self._called_at < CALLED_S
+        elif now - self._called_at >= CALLED_S:
+            self._alone_at = now
+            return False
+        return True
 
     def _pieces(self, move: _Move, records: Iterator[Found]) -> Iterator[_Moved]:
         """Blocking. The values of the file that were still in the rows when they were looked at."""

@@ -24,6 +24,7 @@ FILE_BYTES = 64 * KIB
 def _small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "STEP_BYTES", 4 * KIB)
     monkeypatch.setattr(compaction, "PAUSE_S", 0.01)
+    monkeypatch.setattr(compaction, "WAIT_S", 0.0)
 
 
 async def write(node: NodeService, partition: int, number: int) -> None:
@@ -67,6 +68,37 @@ def test_it_rests_beside_clients_unless_the_node_is_full() -> None:
     alone_s = seconds_to_compact(has_clients=False)
     assert seconds_to_compact(has_clients=True) > 4 * alone_s
     assert seconds_to_compact(has_clients=True, before=fill) < 2 * alone_s
+
+
+@pytest.mark.parametrize("until", ["they pause", "it is late", "it is much", "the node is full"])
+def test_it_waits_for_clients_that_have_just_come(until: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compaction, "WAIT_S", 30.0)
+
+    async def read_for(node: NodeService, seconds: int) -> None:
+        for _ in range(seconds):
+            await ask(node, RegRead(0, 2, key(b"0")))
+            await asyncio.sleep(1)
+
+    async def main() -> None:
+        rig = Rig()
+        node = await bloated(rig)
+        await read_for(node, 10)
+        assert rig.journal.first == 1
+        if until == "they pause":
+            await asyncio.sleep(2 * compaction.CALLED_S)
+        elif until == "it is late":
+            await read_for(node, 25)
+        elif until == "it is much":
+            for number in range(KEYS, 3 * KEYS):
+                await write(node, 0, number)
+        else:
+            node._compactor._is_full = lambda: True
+        await read_for(node, 3)
+        assert rig.journal.first > 1
+        await node.close()
+        check(rig, node)
+
+    run(main, 1)
 
 
 def test_it_keeps_up_with_writers_however_long_it_may_rest(monkeypatch: pytest.MonkeyPatch) -> None:
