@@ -358,11 +358,11 @@ class Term:
             if disputes and topology is not None and not self._orders.paused and self._may_act():
                 await self._antientropy.heal(topology, partition, disputes)
                 self._surveyor.note_mended(partition)
-        topology = self._directory.topology
+        topology, is_full = self._directory.topology, bool(self._at_least("full"))
         if topology is not None:
-            await self._tombstones.collect(topology, self._may_act)
+            await self._tombstones.collect(topology, self._may_act, gives_way=self._pace.gives_way and not is_full)
         is_quiet = not (self._pace.gives_way or self._inventory.flaws or self._map.next)
-        await self._garbage.collect(self._may_act, hurry=is_quiet or bool(self._at_least("full")))
+        await self._garbage.collect(self._may_act, hurry=is_quiet or is_full)
 
     async def expire(self) -> None:
         while True:

@@ -8,6 +8,7 @@ forgotten by all in a later round.
 
 How old a tombstone must be is a matter of pace alone. A floor ends older reservations, and refuses gateways whose
 clocks lag as much. But each list has to pass the tombstones, which also take memory here: so many go soon.
+That costs a third of what it did to delete them, so it waits a while for clients to pause.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ PARTITIONS_MAX = 8  # looked at in one round, or one that is large
 AGAIN_S = 60.0  # until a partition is looked at again,
 REGISTERS_PER_S = 25  # ... and as long as this takes for its other registers: a look reads all of them on every owner
 MANY = 1024  # tombstones of a partition; they go when a repeat of their operation is no longer owed its result
+WAIT_S = 120.0  # for a pause of clients, from their last one on
 AT_ONCE = 256  # of one message: they hold the event loop of a node for 10 ms
 
 
@@ -48,11 +50,16 @@ class Tombstones:
         self._due: dict[int, float] = {}  # partition -> when it is worth another look, were it small
         self._others: dict[int, int] = {}  # partition -> registers that were no tombstones when that was set
         self._broken_off: set[int] = set()  # partitions in which some owners may have forgotten what others have not
+        self._alone_at = -inf  # when there were no clients last
         self.forgotten = 0  # registers, ever
 
-    async def collect(self, topology: Topology, may_act: Callable[[], bool]) -> None:
+    async def collect(self, topology: Topology, may_act: Callable[[], bool], *, gives_way: bool = False) -> None:
         """Some partitions, those that are due for longest first: there are more than get a turn within AGAIN_S."""
         now = self._clock.monotonic()
+        if not gives_way:
+            self._alone_at = now
+        elif now < self._alone_at + min(WAIT_S, self._age_s) and not self._broken_off:
+            return
         looked = registers = 0
         for partition, tombstones in sorted(self._inventory.tombstones.items(), key=self._due_at):
             if not tombstones:

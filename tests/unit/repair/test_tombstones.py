@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -245,6 +246,24 @@ def test_the_rest_of_many_does_not_wait_as_few_would(monkeypatch: pytest.MonkeyP
             assert await collector.collect() == 0
         world.acceptors.before_call, world.acceptors.down = lambda node, request: None, {}
         assert await collector.collect() == 1
+
+    run(main, 2)
+
+
+@pytest.mark.parametrize("do_pause", [False, True])
+def test_it_waits_for_clients_to_pause_but_not_for_ever(do_pause: bool) -> None:
+    async def main() -> None:
+        world = await deleted(keys=1)
+        collector = Collector(world, age_s=900.0)
+        collect = partial(collector.tombstones.collect, topology_of(world), lambda: True)
+        await collect()  # before they come
+        collector.survey()
+        await asyncio.sleep(tombstones.WAIT_S - 1)
+        await collect(gives_way=True)
+        assert collector.tombstones.forgotten == 0
+        await asyncio.sleep(0 if do_pause else 2)
+        await collect(gives_way=not do_pause)
+        assert collector.tombstones.forgotten == 1
 
     run(main, 2)
 
