@@ -13,6 +13,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from statistics import median_low
 
 from objstore.engine.calls import Calls, ask, in_parallel
 from objstore.model.errors import InvalidRequest, ObjstoreError
@@ -27,6 +28,8 @@ log = logging.getLogger(__name__)
 DELETE_TIMEOUT_S = 10.0
 BLOBS_AT_ONCE = 32  # of one object, which may have 10,000; nodes free their space before they answer
 FRAGMENTS_PER_CALL = 4096
+SLOW_TIMES = 2  # as long as most nodes of its batch has one taken that is slow,
+SLOW_S = 0.05  # ... and so much on top
 HOUR_S = 3600.0
 
 
@@ -52,47 +55,60 @@ class Breaker:
 class _Batch:
     fragments: defaultdict[NodeId, list[bytes]] = field(default_factory=lambda: defaultdict(list))
     confirmed: set[NodeId] = field(default_factory=set)
+    took_s: dict[NodeId, float] = field(default_factory=dict)
     is_over: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+@dataclass(slots=True)
+class _Lane:
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    next: _Batch | None = None
 
 
 class Together:
     """One batch at a time; what is asked for meanwhile goes with the next. All of a batch hear of it in one turn of the
-    loop, so that what they do next shares its messages too (`objstore.engine.batching`)."""
+    loop, so that what they do next shares its messages too (`objstore.engine.batching`). As a batch waits for its
+    last node, those who need one that was slow last time have batches of their own."""
 
     def __init__(self, calls: Calls, partition_of: Callable[[bytes], int]) -> None:
         """partition_of: a fragment."""
         self._calls = calls
         self._partition_of = partition_of
-        self._turn = asyncio.Lock()
-        self._next: _Batch | None = None
+        self._fast_lane, self._slow_lane = _Lane(), _Lane()
+        self._slow: set[NodeId] = set()
 
     async def erase(self, owed: Mapping[NodeId, Iterable[bytes]]) -> set[NodeId]:
         """Those of these nodes that have none of their fragments any more. The first of a batch sends it: if he is
         cancelled, the others hear of what was confirmed until then."""
         if not owed:
             return set()
-        is_first = self._next is None
-        batch = self._next = self._next or _Batch()
+        lane = self._fast_lane if self._slow.isdisjoint(owed) else self._slow_lane
+        is_first = lane.next is None
+        batch = lane.next = lane.next or _Batch()
         for node, fragments in owed.items():
             batch.fragments[node] += fragments
         if is_first:
-            await self._send(batch)
+            await self._send(lane, batch)
             await asyncio.sleep(0)  # as the others
         await batch.is_over.wait()
         return batch.confirmed.intersection(owed)
 
-    async def _send(self, batch: _Batch) -> None:
+    async def _send(self, lane: _Lane, batch: _Batch) -> None:
         try:
-            async with self._turn:
+            async with lane.turn:
                 await asyncio.sleep(0)  # for others of this turn
-                self._next = None
+                lane.next = None
                 await in_parallel(len(batch.fragments), batch.fragments, partial(self._send_to, batch))
+            limit_s = SLOW_TIMES * median_low(batch.took_s.values()) + SLOW_S
+            self._slow.difference_update(batch.took_s)
+            self._slow.update([node for node, took_s in batch.took_s.items() if took_s > limit_s])
         finally:
-            self._next = None if self._next is batch else self._next
+            lane.next = None if lane.next is batch else lane.next
             batch.is_over.set()
 
     async def _send_to(self, batch: _Batch, node: NodeId) -> None:
-        fragments = batch.fragments[node]
+        fragments, now = batch.fragments[node], asyncio.get_running_loop().time
+        began = now()
         try:
             for first in range(0, len(fragments), FRAGMENTS_PER_CALL):
                 await self._erase(node, fragments[first : first + FRAGMENTS_PER_CALL])
@@ -100,6 +116,7 @@ class Together:
             log.info("node %s did not delete blobs, %s among them: %s", node, fragments[0][:16].hex(), error)
         else:
             batch.confirmed.add(node)
+        batch.took_s[node] = now() - began
 
     async def _erase(self, node: NodeId, fragments: list[bytes]) -> None:
         try:

@@ -27,6 +27,7 @@ class Nodes:
         self.asked: list[tuple[NodeId, int]] = []
         self.erased: dict[NodeId, set[bytes]] = {ONE: set(), TWO: set()}
         self.broken: set[NodeId] = set()
+        self.slow: set[NodeId] = set()  # these take nine
         self.old: set[NodeId] = set()  # of an earlier release
 
     def is_up(self, node: NodeId) -> bool:
@@ -39,7 +40,7 @@ class Nodes:
         names = [request.fragments[at : at + 21] for at in range(0, len(request.fragments), 21)]
         self.asked.append((node, len(names)))
         broken = node in self.broken
-        await asyncio.sleep(1.0)
+        await asyncio.sleep(9.0 if node in self.slow else 1.0)
         if broken:
             raise Unreachable("it is away")
         if isinstance(request, FragDelete):
@@ -106,6 +107,30 @@ def test_each_hears_of_the_calls_that_had_its_own() -> None:
         late = after(0.5, of_both(2)), after(0.6, {ONE: fragments(3)}), after(1.7, of_both(4))
         assert await asyncio.gather(after(0.0, of_both(1)), *late) == [{TWO}, {TWO}, set(), {ONE, TWO}]
         assert nodes.erased[ONE] == set(fragments(4))
+
+    run(main, 1)
+
+
+def test_a_slow_node_holds_up_only_those_who_need_it_and_only_while_it_is_slow() -> None:
+    async def main() -> None:
+        nodes, now = Nodes(), asyncio.get_running_loop().time
+        together = Together(nodes, partition_of)
+
+        async def seconds(owed: dict[NodeId, list[bytes]]) -> int:
+            began = now()
+            assert await together.erase(owed) == set(owed)
+            return round(now() - began)
+
+        async def side_by_side() -> list[int]:
+            nodes.asked.clear()
+            return [*await asyncio.gather(seconds(of_both(1)), seconds(of_both(2)), seconds({TWO: fragments(3)}))]
+
+        nodes.slow.add(ONE)
+        await side_by_side()
+        assert await side_by_side() == [9, 9, 1] and len(nodes.asked) == 3
+        nodes.slow.clear()
+        await side_by_side()
+        assert await side_by_side() == [1, 1, 1] and len(nodes.asked) == 2
 
     run(main, 1)
 
