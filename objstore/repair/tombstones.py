@@ -50,15 +50,13 @@ class Tombstones:
         self._due: dict[int, float] = {}  # partition -> when it is worth another look, were it small
         self._others: dict[int, int] = {}  # partition -> registers that were no tombstones when that was set
         self._broken_off: set[int] = set()  # partitions in which some owners may have forgotten what others have not
-        self._alone_at = -inf  # when there were no clients last
+        self._alone_at = -inf  # when a round without clients last left nothing due: shorter pauses do not count
         self.forgotten = 0  # registers, ever
 
     async def collect(self, topology: Topology, may_act: Callable[[], bool], *, gives_way: bool = False) -> None:
         """Some partitions, those that are due for longest first: there are more than get a turn within AGAIN_S."""
         now = self._clock.monotonic()
-        if not gives_way:
-            self._alone_at = now
-        elif now < self._alone_at + min(WAIT_S, self._age_s) and not self._broken_off:
+        if gives_way and now < self._alone_at + min(WAIT_S, self._age_s) and not self._broken_off:
             return
         looked = registers = 0
         for partition, tombstones in sorted(self._inventory.tombstones.items(), key=self._due_at):
@@ -85,6 +83,8 @@ class Tombstones:
                     log.info("deleted keys of partition %d are kept for now: %s", partition, error)
                 wait_s = max(wait_s, min(left / REGISTERS_PER_S, age_s))
             self._due[partition], self._others[partition] = now + wait_s, others
+        if not gives_way:
+            self._alone_at = now
 
     def _due_at(self, entry: tuple[int, object]) -> float:
         return self._due.get(entry[0], -inf)
