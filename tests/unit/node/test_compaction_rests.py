@@ -92,6 +92,7 @@ def test_it_waits_for_clients_that_have_just_come(until: str, monkeypatch: pytes
             for number in range(KEYS, 3 * KEYS):
                 await write(node, 0, number)
         else:
+            monkeypatch.setattr(compaction, "WAIT_FILES", 1000)  # on a full node less is much
             node._compactor._is_full = lambda: True
         await read_for(node, 3)
         assert rig.journal.first > 1
