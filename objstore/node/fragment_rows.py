@@ -38,6 +38,9 @@ class FragmentRows:
     def find(self, fragment: bytes) -> Held | None:
         return index.find(self._kv, fragment, self._commits.ahead)
 
+    def free_ms(self, fragment: bytes, now_ms: int) -> int:
+        return index.free_ms(self._kv, fragment, now_ms, self._commits.ahead)
+
     def is_waiting(self, fragment: bytes) -> bool:
         return (index.FRAG, fragment) in self._commits.ahead
 

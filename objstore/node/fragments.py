@@ -169,7 +169,8 @@ class FragmentStore:
         writes: list[Write] = []
         if old is not None and before.damage is not None:
             logger.error("%s was %s (%s) and is replaced", name_of(fragment), *before.damage)
-            writes += index.quarantining(fragment, old, before.damage.text, self._clock.wall_ms())
+            at_ms = self._rows.free_ms(fragment, self._clock.wall_ms())
+            writes += index.quarantining(fragment, old, before.damage.text, at_ms)
         elif old is not None:
             writes += index.removing(fragment, old)
         writes += index.adding(fragment, held)
@@ -360,7 +361,7 @@ class FragmentStore:
                 self.toll.note(fragment, damage.kind, now_ms)
                 self._went(held.partition, fragment)
 
-        writes = index.quarantining(fragment, held, damage.text, now_ms)
+        writes = index.quarantining(fragment, held, damage.text, self._rows.free_ms(fragment, now_ms))
         done = self._rows.remove(writes, settled)
         claim.hand_over()
         await done
@@ -450,7 +451,7 @@ class FragmentStore:
             size = sizes.get(volume)
             what = "is gone" if size is None else f"was cut to {size} bytes"
             reason = f"{volume_path(volume)} {what}; it had {length} bytes at {offset}"
-            writes += index.losing(stray, reason, now)
+            writes += index.losing(stray, reason, self._rows.free_ms(stray.fragment, now))
         return writes
 
     def _give_back(self, extents: Sequence[Extent], *, kept: bool) -> asyncio.Future[None]:

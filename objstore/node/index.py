@@ -97,6 +97,13 @@ def removing(fragment: bytes, held: Held) -> list[Write]:
     return [*_forgetting(fragment, held), _freeing(held.extent)]
 
 
+def free_ms(kv: KV, fragment: bytes, now_ms: int, ahead: Ahead) -> int:
+    """The time under which a copy goes to quarantine: not that of another, whose extent nothing would name any more."""
+    while row_of(kv, ahead, QUARANTINE, fragment + _NUMBER.pack(now_ms)) is not None:
+        now_ms += 1
+    return now_ms
+
+
 def quarantining(fragment: bytes, held: Held, reason: str, now_ms: int) -> list[Write]:
     row = pack(held) + reason.encode()[:1024]
     return [*_forgetting(fragment, held), (QUARANTINE, fragment + _NUMBER.pack(now_ms), row)]

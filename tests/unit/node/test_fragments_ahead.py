@@ -70,6 +70,22 @@ def test_no_rows_wait_where_there_is_little_room() -> None:
     with_node(test, capacity_bytes=32 << 20)
 
 
+def test_copies_that_go_to_quarantine_at_one_time_all_give_their_room_back() -> None:
+    async def test(rig: Rig, node: NodeService) -> None:
+        one = FRAGMENTS[0]
+        for is_found_by_a_put in (False, False, True):  # the clock stands still
+            await put(node, one, whole(one))
+            at = rig.held(one.pack())
+            assert at is not None
+            rig.sim_disk.flip(volume_path(at.extent.volume), at.extent.offset + 1000)
+            with contextlib.suppress(Corrupt):
+                await (put(node, one, whole(one)) if is_found_by_a_put else ask(node, FragVerify(one.pack())))
+        await ask(node, FragDelete(P, one.pack()))
+        assert node.stats().used_bytes == 0
+
+    with_node(test)
+
+
 @pytest.mark.parametrize("seed", first_of(10, range(40)))
 def test_what_was_answered_holds_through_power_cuts_and_a_full_index(seed: int) -> None:
     async def main() -> None:
