@@ -120,6 +120,7 @@ def test_so_it_does_where_the_gateway_could_not_say_that_the_clone_was_made(monk
     run(main, 3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cloned", [False, True])
 def test_no_tombstone_outlasts_others_where_what_was_borrowed_is_renamed(is_cloned: bool) -> None:
     async def main() -> None:
